@@ -12,7 +12,7 @@ mod yielding;
 
 use std::time::Duration;
 
-use self::phase::{FENCE_TIMEOUT, IoStopped, Phase, RelayLogApplied, Won};
+use self::phase::{FENCE_TIMEOUT, IoStopped, PendingFence, Phase, RelayLogApplied, Won};
 use self::state::{Candidate, Election, Requeue, WAIT_SLICE, wait};
 use self::yielding::Setback;
 use crate::context::Context;
@@ -24,13 +24,13 @@ use crate::local_state::LocalState;
 use crate::message::plural;
 use crate::model::action::{Action, MysqlAction, MysqlKind, Op, Path, Purpose, Record};
 use crate::model::backlog::Backlog;
-use crate::model::facts::{Channel, ServerFacts};
+use crate::model::facts::ServerFacts;
 use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{Member, ServerRecord, Vote};
 use crate::model::rule::Rule;
-use crate::model::time::{Moment, milliseconds};
+use crate::model::time::milliseconds;
 use crate::quorum::{self, Ranking, Shortfall};
 use crate::records::topology;
 use crate::recovery::restart;
@@ -38,6 +38,9 @@ use crate::retry;
 
 /// Timeout for one attempt to fence the old primary before a claim.
 const PAUSED_FENCE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Timeout for a single fetch from another voter. The rule repeats it as needed.
+const FETCH_SLICE: Duration = WAIT_SLICE.saturating_mul(4);
 
 /// Voting delay per position in the ranking.
 const RANK_DELAY: Duration = Duration::from_millis(25);
@@ -48,10 +51,11 @@ const KEEP_DELAY_FOR: Duration = Duration::from_secs(2);
 /// A member that can vote has done so within this time.
 const VOTE_OVERDUE: Duration = Duration::from_secs(5);
 
-/// Only for an election that will not end without an operator.
+/// The hint for an election that will not end without an operator.
 const BLOCKED_HINT: &str = "restore a missing member, or see 'mysql-ha-agent promote --dry-run --allow-data-loss'";
 
-/// Handles the vacancies in which this member does not vote: a switchover, or a server that is unfit to.
+/// Handles the vacancies in which this member does not vote: a switchover, or a server that must abstain.
+/// Returns `None` if the member should vote.
 pub(crate) fn step_without_vote(
     ctx: &Context<'_>,
     election: &mut Election,
@@ -59,14 +63,17 @@ pub(crate) fn step_without_vote(
     cause: Reason,
 ) -> Option<Ruling> {
     try_rule!(Rule::ClearPrimary, vacancy::clear_primary(ctx, cause));
+
     if let Some(offer) = claim::offered_handover(ctx) {
         let applied = require!(Rule::AcceptHandover, claim::accept_handover(ctx, election, offer));
         return Some(claim::after_handover(ctx, election, cause, applied).by(Rule::AcceptHandover));
     }
+
     if let Some(applied) = claim::reclaimable_handover(ctx, local) {
         election.cause = Reason::SwitchoverUndone;
         return Some(claim::after_handover(ctx, election, Reason::SwitchoverUndone, applied).by(Rule::ReclaimHandover));
     }
+
     try_rule!(
         Rule::StartWithoutPrimary,
         restart::without_primary(ctx, &mut local.restart)
@@ -87,61 +94,59 @@ pub(crate) fn step(ctx: &Context<'_>, election: &mut Election, local: &LocalStat
         votes: &votes,
     };
 
-    Some(
-        match check(candidate, election).map_or_else(|held_in| held_in, Phase::Claiming) {
-            // Every member makes sure that it can acknowledge no more commits, and votes with what it has received.
-            Phase::FencingPausedPrimary(fence) => {
-                fence_paused_primary(ctx, election, fence).by(Rule::FencePausedPrimary)
-            }
-            Phase::FencingOldPrimary { name, member } => {
-                let text = format!("no primary, but {name} may still be writable; fencing it remotely");
-                wait(cause, text)
-                    .mysql(MysqlAction::fence_remote(member, FENCE_TIMEOUT, true))
-                    .by(Rule::FenceBeforeVoting)
-            }
-            Phase::FencingLocalServer => {
-                let text = "no primary; fencing this server before voting, because it may still commit";
-                wait(cause, text).act(Action::Fence(cause)).by(Rule::StopIoThread)
-            }
-            Phase::StoppingIoThread => {
-                let text = "no primary; stopping the IO thread";
-                wait(Reason::Electing, text)
-                    .mysql(MysqlAction::StopIo)
-                    .by(Rule::StopIoThread)
-            }
-            Phase::Withdrawing((sequence, lock)) => {
-                let ops = vec![Op::Delete(Path::Lock(sequence), lock.version)];
-                wait(Reason::Electing, "withdrawing an outdated vote")
-                    .write(Purpose::Withdraw, ops)
-                    .by(Rule::Vote)
-            }
-            Phase::Voting(stopped) => vote(candidate, election, stopped).by(Rule::Vote),
-            Phase::AwaitingLeader(leader) => await_leader(candidate, election, leader).by(Rule::AwaitLeader),
+    let phase = match check(candidate, election) {
+        Ok(won) => Phase::Claiming(won),
+        Err(phase) => phase,
+    };
 
-            // The first eligible voter leads. It needs votes that contain every acknowledged transaction.
-            Phase::AwaitingQuorum(shortfall) => await_quorum(candidate, election, &shortfall).by(Rule::AwaitQuorum),
-            Phase::AwaitingVoter(name) => {
-                let text = format!("leading the election, waiting briefly for the vote of {name}");
-                wait(Reason::Electing, text).by(Rule::AwaitQuorum)
-            }
-            Phase::BehindWatermark(missing) => {
-                let text =
-                    format!("failover is blocked: no candidate has received the acknowledged transactions {missing}");
-                wait(Reason::BehindWatermark, Message::new(text).with_hint(BLOCKED_HINT)).by(Rule::AwaitQuorum)
-            }
-            Phase::TooFarBehind(lag) => report_lag(ctx, lag).by(Rule::AwaitQuorum),
+    let ruling = match phase {
+        // Every member makes sure that it can acknowledge no more commits, and votes with what it has received.
+        Phase::FencingPausedPrimary(fence) => fence_paused_primary(ctx, election, fence).by(Rule::FencePausedPrimary),
+        Phase::FencingOldPrimary { name, member } => {
+            let text = format!("no primary, but {name} may still be writable; fencing it remotely");
+            let fence = fence_while_acknowledging(member, FENCE_TIMEOUT);
+            wait(cause, text).mysql(fence).by(Rule::FenceBeforeVoting)
+        }
+        Phase::FencingLocalServer => {
+            let text = "no primary; fencing this server before voting, because it may still commit";
+            wait(cause, text).act(Action::Fence(cause)).by(Rule::StopIoThread)
+        }
+        Phase::StoppingIoThread => {
+            let outcome = wait(Reason::Electing, "no primary; stopping the IO thread");
+            outcome.mysql(MysqlAction::StopIo).by(Rule::StopIoThread)
+        }
+        Phase::Withdrawing((sequence, lock)) => {
+            let ops = vec![Op::Delete(Path::Lock(sequence), lock.version)];
+            let outcome = wait(Reason::Electing, "withdrawing an outdated vote");
+            outcome.write(Purpose::Withdraw, ops).by(Rule::Vote)
+        }
+        Phase::Voting(stopped) => vote(candidate, election, stopped).by(Rule::Vote),
+        Phase::AwaitingLeader(leader) => await_leader(candidate, election, leader).by(Rule::AwaitLeader),
 
-            // It catches up with those votes, unless another candidate can do that better, and claims the next epoch.
-            Phase::SetBack(setback) => handle_setback(candidate, election, setback).by(Rule::Yield),
-            Phase::ApplyingRelayLog => apply_relay_log(candidate).by(Rule::ApplyRelayLog),
-            Phase::Fetching(applied, missing) => fetch(candidate, election, applied, &missing).by(Rule::Fetch),
-            Phase::AwaitingHook => {
-                wait(Reason::Electing, "leading the election, waiting for hooks.pre_promote").by(Rule::AwaitHook)
-            }
-            Phase::Vetoed(why) => handle_veto(candidate, election, why).by(Rule::AwaitHook),
-            Phase::Claiming(won) => claim::as_leader(ctx, election, won).by(Rule::Claim),
-        },
-    )
+        // The first eligible voter leads. It needs votes that contain every acknowledged transaction.
+        Phase::AwaitingQuorum(shortfall) => await_quorum(candidate, election, &shortfall).by(Rule::AwaitQuorum),
+        Phase::AwaitingVoter(name) => {
+            let text = format!("leading the election, waiting briefly for the vote of {name}");
+            wait(Reason::Electing, text).by(Rule::AwaitQuorum)
+        }
+        Phase::BehindWatermark(missing) => {
+            let text =
+                format!("failover is blocked: no candidate has received the acknowledged transactions {missing}");
+            wait(Reason::BehindWatermark, Message::new(text).with_hint(BLOCKED_HINT)).by(Rule::AwaitQuorum)
+        }
+        Phase::TooFarBehind(lag) => report_lag(ctx, lag).by(Rule::AwaitQuorum),
+
+        // It catches up with those votes, unless another candidate can do that better, and claims the next epoch.
+        Phase::SetBack(setback) => handle_setback(candidate, election, setback).by(Rule::Yield),
+        Phase::ApplyingRelayLog => apply_relay_log(candidate).by(Rule::ApplyRelayLog),
+        Phase::Fetching(applied, missing) => fetch(candidate, election, applied, &missing).by(Rule::Fetch),
+        Phase::AwaitingHook => {
+            wait(Reason::Electing, "leading the election, waiting for hooks.pre_promote").by(Rule::AwaitHook)
+        }
+        Phase::Vetoed(why) => handle_veto(candidate, election, why).by(Rule::AwaitHook),
+        Phase::Claiming(won) => claim::as_leader(ctx, election, won).by(Rule::Claim),
+    };
+    Some(ruling)
 }
 
 /// Makes every check anew. Returns the evidence for a claim, or the phase of the first check that does not pass.
@@ -150,6 +155,7 @@ fn check<'a>(candidate: Candidate<'a>, election: &mut Election) -> Result<Won<'a
     if let Some(fencing) = phase::unfenced_primary(candidate, election) {
         return Err(fencing);
     }
+
     let stopped = phase::io_stopped(candidate, election)?;
     let voted = phase::voted(candidate, stopped)?;
     let leads = phase::leads(candidate, voted)?;
@@ -157,6 +163,7 @@ fn check<'a>(candidate: Candidate<'a>, election: &mut Election) -> Result<Won<'a
     if let Some(setback) = yielding::setback(candidate, election) {
         return Err(Phase::SetBack(setback));
     }
+
     Ok(Won {
         pause,
         mandate,
@@ -166,7 +173,7 @@ fn check<'a>(candidate: Candidate<'a>, election: &mut Election) -> Result<Won<'a
 }
 
 /// Fences the holder of a paused lease, again and again until that proves it read-only.
-fn fence_paused_primary(ctx: &Context<'_>, election: &Election, fence: Option<(&Member, Moment)>) -> Outcome {
+fn fence_paused_primary(ctx: &Context<'_>, election: &Election, fence: Option<PendingFence<'_>>) -> Outcome {
     let old = election.from.as_deref().unwrap_or("the old primary");
     let blocked = |why: Message| {
         let problem =
@@ -174,24 +181,35 @@ fn fence_paused_primary(ctx: &Context<'_>, election: &Election, fence: Option<(&
         why.context(problem)
             .with_hint("bring that host back, or use 'promote --allow-data-loss' if it is certainly powered off")
     };
-    let Some((member, asked)) = fence else {
+
+    let Some(PendingFence { member, asked }) = fence else {
         return wait(Reason::Paused, blocked("it is not a cluster member".into()));
     };
+
     let attempts = ctx.attempts(MysqlKind::FenceRemote);
     let text = match attempts.since(asked).failure() {
         Some(failure) => blocked(failure.why.clone()),
         None => format!("{old} may be writable under a paused lease; fencing it before the election").into(),
     };
-    let action = attempts
-        .is_due(retry::REMOTE_FENCE)
-        .then(|| MysqlAction::fence_remote(member, PAUSED_FENCE_TIMEOUT, true));
-    wait(Reason::Paused, text).maybe_mysql(action)
+    let outcome = wait(Reason::Paused, text);
+    if !attempts.is_due(retry::REMOTE_FENCE) {
+        return outcome;
+    }
+
+    outcome.mysql(fence_while_acknowledging(member, PAUSED_FENCE_TIMEOUT))
+}
+
+/// Returns the remote fence of an old primary whose commits the replicas still acknowledge.
+fn fence_while_acknowledging(member: &Member, timeout: Duration) -> MysqlAction {
+    let acknowledged = true;
+    MysqlAction::fence_remote(member, timeout, acknowledged)
 }
 
 /// Casts our vote, after a delay that lets the best replica vote first.
 fn vote(candidate: Candidate<'_>, election: &Election, _: IoStopped) -> Outcome {
     let Candidate { ctx, facts, votes, .. } = candidate;
     let rank = rank(ctx, facts);
+
     // The delay only orders the votes, so it ends once the higher-ranked members have voted.
     let all_ahead_voted = u32::try_from(votes.len()).is_ok_and(|voted| voted >= rank);
     if !all_ahead_voted && ctx.now < election.noticed + RANK_DELAY * rank {
@@ -200,9 +218,11 @@ fn vote(candidate: Candidate<'_>, election: &Election, _: IoStopped) -> Outcome 
             "waiting briefly for a higher-ranked replica to vote first",
         );
     }
+
     wait(Reason::Electing, "voting in the election").write(Purpose::Vote, vote_ops(candidate, election))
 }
 
+/// Returns this member's position among the likely voters. The best one has rank 0.
 fn rank(ctx: &Context<'_>, facts: &ServerFacts) -> u32 {
     let no_ops = no_ops::known(ctx);
     let others: Vec<Ranking<'_>> = ctx
@@ -210,23 +230,19 @@ fn rank(ctx: &Context<'_>, facts: &ServerFacts) -> u32 {
         .filter(|agent| candidates::is_likely_voter(ctx, agent))
         .filter_map(|agent| Ranking::of(agent, &no_ops))
         .collect();
-    let published = ctx.server_of(ctx.me());
+
     // Compare published sets. Using a fresher local one would make every agent rank itself first.
-    let received = published
-        .map_or_else(|| facts.received(), ServerRecord::received)
-        .subtract(&no_ops);
-    let backlog = published
-        .map(|server| Backlog::of(server, &server.retrieved))
-        .unwrap_or_default();
-    quorum::rank(
-        &Ranking {
-            name: ctx.me(),
-            priority: ctx.view.config.priority,
-            received,
-            backlog,
-        },
-        &others,
-    )
+    let published = ctx.server_of(ctx.me());
+    let received = published.map_or_else(|| facts.received(), ServerRecord::received);
+    let backlog = published.map(|server| Backlog::of(server, &server.retrieved));
+    let ours = Ranking {
+        name: ctx.me(),
+        priority: ctx.view.config.priority,
+        received: received.subtract(&no_ops),
+        backlog: backlog.unwrap_or_default(),
+    };
+
+    quorum::rank(&ours, &others)
 }
 
 /// Creates our lock, conditional on the records that the decision was based on. Otherwise a delayed vote could arrive
@@ -240,6 +256,7 @@ fn vote_ops(candidate: Candidate<'_>, election: &Election) -> Vec<Op> {
         topology,
         ..
     } = candidate;
+
     let vote = Vote {
         name: ctx.me().to_owned(),
         received: no_ops::offered(&ctx.view.server, facts, &topology::acknowledged(&topology.record, ctx)),
@@ -250,8 +267,11 @@ fn vote_ops(candidate: Candidate<'_>, election: &Election) -> Vec<Op> {
         io_thread_stopped_ms: milliseconds(failsafe::io_stopped_for(ctx, &local.receiver)),
         yielded: election.requeued.is_some(),
     };
+
     let mut ops = vec![Op::Check(Path::Topology, topology.version)];
-    ops.extend(ctx.lease_node().map(|lease| Op::Check(Path::Lease, lease.version)));
+    if let Some(lease) = ctx.lease_node() {
+        ops.push(Op::Check(Path::Lease, lease.version));
+    }
     ops.push(Op::Create(Path::NewLock, Record::Vote(vote)));
     ops
 }
@@ -261,58 +281,63 @@ fn vote_ops(candidate: Candidate<'_>, election: &Election) -> Vec<Op> {
 /// The applier may be stopped after a restart or by an operator. The leader would then wait forever for transactions
 /// that are only in our relay log. Applying receives nothing new, so the vote stays valid.
 fn await_leader(candidate: Candidate<'_>, election: &Election, leader: Option<&Vote>) -> Outcome {
-    let Candidate {
-        ctx,
-        local,
-        facts,
-        votes,
-        ..
-    } = candidate;
-    let outcome = match leader {
-        Some(leader) => wait(Reason::AnotherLeads, format!("{} leads the election", leader.name)),
-        None => match candidates::deprioritized(ctx, &local.eligibility) {
-            Some(why) => wait(
-                Reason::NotTrusted,
-                why.context("no eligible candidate; this server cannot be promoted"),
-            ),
-            None => wait(Reason::NeverPromoted, "no eligible candidate (failover.priority 0)"),
-        },
-    };
-    // Kill blocking sessions, such as a backup, only if that can lead to a promotion.
-    let may_kill_blockers = || {
-        let forced = policy::manual_promotion(ctx).is_some_and(|request| request.record.force);
-        forced || quorum::check_current(ctx, votes).is_ok()
-    };
-    // An operator's delay, `UNTIL` or backup is overridden only for transactions that no other voter has.
-    let is_needed =
-        || leader.is_some() && ctx.now >= election.noticed + KEEP_DELAY_FOR && candidate.has_unique_unapplied();
-    let should_start = |channel: &Channel| {
-        !channel.sql_running && (channel.sql_error.is_empty() || candidate.should_restart_applier(channel, None))
-    };
-    let channel = facts.channel.as_ref();
-    if channel.is_some_and(|channel| !channel.delay.is_zero()) && is_needed() {
-        outcome.mysql(MysqlAction::LiftDelay)
-    } else if channel.is_some_and(|channel| channel.until || channel.backup.is_some()) && !is_needed() {
-        outcome
-    } else if candidate.has_unapplied()
-        && (channel.is_some_and(should_start) || (candidate.applier_is_stalled() && may_kill_blockers()))
-    {
-        outcome.mysql(MysqlAction::StartApplier)
+    let outcome = if let Some(leader) = leader {
+        wait(Reason::AnotherLeads, format!("{} leads the election", leader.name))
+    } else if let Some(why) = candidates::deprioritized(candidate.ctx, &candidate.local.eligibility) {
+        let text = why.context("no eligible candidate; this server cannot be promoted");
+        wait(Reason::NotTrusted, text)
     } else {
-        outcome
-    }
+        wait(Reason::NeverPromoted, "no eligible candidate (failover.priority 0)")
+    };
+
+    outcome.maybe_mysql(unblock_applier(candidate, election, leader))
 }
 
-/// Reports the missing votes. The hints follow once no member is about to vote, which each does anew after every change
-/// of `topology`.
+/// Returns the action that a waiting voter needs to apply its relay log, if any.
+fn unblock_applier(candidate: Candidate<'_>, election: &Election, leader: Option<&Vote>) -> Option<MysqlAction> {
+    let Candidate { ctx, facts, votes, .. } = candidate;
+    if !candidate.has_unapplied() {
+        return None;
+    }
+
+    if let Some(channel) = &facts.channel {
+        // An operator's delay, `UNTIL` or backup is overridden only for transactions that no other voter has.
+        let leader_needs_us =
+            leader.is_some() && ctx.now >= election.noticed + KEEP_DELAY_FOR && candidate.has_unique_unapplied();
+        if leader_needs_us && !channel.delay.is_zero() {
+            return Some(MysqlAction::LiftDelay);
+        }
+        if !leader_needs_us && (channel.until || channel.backup.is_some()) {
+            return None;
+        }
+
+        let may_start = channel.sql_error.is_empty() || candidate.should_restart_applier(channel, None);
+        if !channel.sql_running && may_start {
+            return Some(MysqlAction::StartApplier);
+        }
+    }
+
+    if !candidate.applier_is_stalled() {
+        return None;
+    }
+
+    // `StartApplier` kills blocking sessions, such as a backup. Do that only if it can lead to a promotion.
+    let is_forced = policy::manual_promotion(ctx).is_some_and(|request| request.record.force);
+    let can_promote = is_forced || quorum::check_current(ctx, votes).is_ok();
+    can_promote.then_some(MysqlAction::StartApplier)
+}
+
+/// Reports the missing votes. The hints are left out while a member is about to vote. Every member votes anew after a
+/// change of `topology`.
 fn await_quorum(candidate: Candidate<'_>, election: &Election, shortfall: &Shortfall) -> Outcome {
     let Candidate { ctx, topology, .. } = candidate;
-    let mut voters = ctx
+    let votes_due_at = election.noticed.max(topology.first_seen) + VOTE_OVERDUE;
+    let has_pending_voter = ctx
         .others()
-        .filter(|agent| candidates::takes_part(ctx, agent) && candidates::can_vote(ctx, agent));
-    let expects_votes = ctx.now < election.noticed.max(topology.first_seen) + VOTE_OVERDUE
-        && voters.any(|agent| !candidate.has_vote_of(&agent.name));
-    let why = if expects_votes {
+        .filter(|agent| candidates::takes_part(ctx, agent) && candidates::can_vote(ctx, agent))
+        .any(|agent| !candidate.has_vote_of(&agent.name));
+
+    let why = if has_pending_voter && ctx.now < votes_due_at {
         Message::new(shortfall.problem())
     } else {
         shortfall.message().with_hint(BLOCKED_HINT)
@@ -320,15 +345,18 @@ fn await_quorum(candidate: Candidate<'_>, election: &Election, shortfall: &Short
     wait(Reason::NoQuorum, why.context("leading the election, waiting for votes"))
 }
 
+/// Reports that this server's lag, which is unknown if `None`, prevents its promotion.
 fn report_lag(ctx: &Context<'_>, lag: Option<Duration>) -> Outcome {
-    let lag = lag.map_or("is unknown and may exceed".to_owned(), |lag| {
-        format!("of {:.0} s exceeds", lag.as_secs_f64())
-    });
+    let lag = match lag {
+        Some(lag) => format!("of {:.0} s exceeds", lag.as_secs_f64()),
+        None => "is unknown and may exceed".to_owned(),
+    };
     let limit = ctx.view.config.max_lag.as_secs_f64();
     let text = format!("this server cannot be promoted: replication lag {lag} failover.max_lag ({limit:.0} s)");
     wait(Reason::TooFarBehind, text)
 }
 
+/// Yields to another candidate, restarts the applier, or reports that neither is possible.
 fn handle_setback(candidate: Candidate<'_>, election: &mut Election, setback: Setback<'_>) -> Outcome {
     match setback {
         Setback::Outranked(reason, why) => requeue(candidate, election, reason, why),
@@ -344,7 +372,8 @@ fn handle_setback(candidate: Candidate<'_>, election: &mut Election, setback: Se
 
 /// Moves our vote to the back of the queue, and records that for [`yielding::can_yield`].
 fn end_turn(candidate: Candidate<'_>, election: &mut Election, reason: Reason, why: Message) -> Outcome {
-    let (at, rivals) = (candidate.ctx.now, candidate.rivals().count());
+    let at = candidate.ctx.now;
+    let rivals = candidate.rivals().count();
     election.requeued = candidate.own_lock().map(|lock| Requeue { lock, at, rivals });
     requeue(candidate, election, reason, why)
 }
@@ -353,42 +382,43 @@ fn end_turn(candidate: Candidate<'_>, election: &mut Election, reason: Reason, w
 /// the transactions that only we have.
 fn requeue(candidate: Candidate<'_>, election: &mut Election, reason: Reason, why: Message) -> Outcome {
     let mut ops = vote_ops(candidate, election);
-    ops.extend(
-        candidate
-            .ctx
-            .own_locks()
-            .map(|(sequence, lock)| Op::Delete(Path::Lock(sequence), lock.version)),
-    );
+    for (sequence, lock) in candidate.ctx.own_locks() {
+        ops.push(Op::Delete(Path::Lock(sequence), lock.version));
+    }
+
     election.lead = None;
     wait(reason, why.context("yielding to the next candidate")).write(Purpose::Withdraw, ops)
 }
 
+/// Makes the election leader apply its relay log, with relaxed log flushing if that is allowed and worthwhile.
 fn apply_relay_log(candidate: Candidate<'_>) -> Outcome {
     let Candidate { ctx, facts, votes, .. } = candidate;
     let received = facts.received();
     let backlog = candidate.backlog(&received);
+    let relax_flushing = flushing::relax(ctx, backlog, votes);
+
     let left = plural(backlog.transactions, "transaction");
-    let relax = flushing::relax(ctx, backlog, votes);
-    let slow = relax
-        .as_ref()
-        .err()
-        .map(|why| format!(" with strict flushing, because {why}"))
-        .unwrap_or_default();
-    let text = format!("applying the relay log ({left} left){slow}");
-    let outcome = wait(Reason::CatchingUp, text);
-    if facts.channel.as_ref().is_some_and(|channel| !channel.delay.is_zero()) {
+    let text = match &relax_flushing {
+        Ok(_) => format!("applying the relay log ({left} left)"),
+        Err(why) => format!("applying the relay log ({left} left) with strict flushing, because {why}"),
+    };
+
+    let is_delayed = facts.channel.as_ref().is_some_and(|channel| !channel.delay.is_zero());
+    let applier_is_stopped = facts.channel.as_ref().is_some_and(|channel| !channel.sql_running);
+    let action = if is_delayed {
         // An operator chose this replica despite its delay.
-        outcome.mysql(MysqlAction::LiftDelay)
-    } else if candidate.applier_is_stalled() || facts.channel.as_ref().is_some_and(|channel| !channel.sql_running) {
-        outcome.mysql(MysqlAction::StartApplier)
-    } else if let Ok(Some(relax)) = relax {
-        outcome.mysql(relax)
+        MysqlAction::LiftDelay
+    } else if applier_is_stopped || candidate.applier_is_stalled() {
+        MysqlAction::StartApplier
+    } else if let Ok(Some(relax)) = relax_flushing {
+        relax
     } else {
-        outcome.mysql(MysqlAction::WaitApplied {
+        MysqlAction::WaitApplied {
             set: received,
             limit: WAIT_SLICE,
-        })
-    }
+        }
+    };
+    wait(Reason::CatchingUp, text).mysql(action)
 }
 
 /// Fetches the transactions that other voters have and the leader lacks. Changing the source can discard relay logs,
@@ -396,34 +426,37 @@ fn apply_relay_log(candidate: Candidate<'_>) -> Outcome {
 fn fetch(candidate: Candidate<'_>, election: &mut Election, _: RelayLogApplied, missing: &GtidSet) -> Outcome {
     let ctx = candidate.ctx;
     let count = plural(missing.count(), "transaction");
+
     // Transactions fetched during a pending claim would be outside the floor and later look errant. After `op_timeout`,
     // either the claim's result is known or the snapshot is incomplete.
-    if election
-        .claim
-        .as_ref()
-        .is_some_and(|claim| ctx.now < claim.at + ctx.view.config.op_timeout)
+    if let Some(claim) = &election.claim
+        && ctx.now < claim.at + ctx.view.config.op_timeout
     {
         let text = format!("waiting for the result of a pending claim before fetching {count}");
         return wait(Reason::Fetching, text);
     }
+
     let Some((vote, address)) = candidate.source() else {
         let text = format!("failover is blocked: no other voter can supply the missing transactions {missing}");
         return wait(Reason::Fetching, text);
     };
     election.fetching = Some(ctx.now);
-    let stopped = ctx.server_of(&vote.name).and_then(|server| server.source.as_ref());
-    let text = match stopped
-        .filter(|source| !source.sql_running)
-        .and_then(|source| source.error.as_ref())
-    {
+
+    let applier_error = ctx
+        .server_of(&vote.name)
+        .and_then(|server| server.source.as_ref())
+        .filter(|channel| !channel.sql_running)
+        .and_then(|channel| channel.error.as_ref());
+    let text = match applier_error {
         // Only applied transactions can be fetched, so an operator must fix that applier.
         Some(error) => format!("waiting for {count} that only {} has: {error}", vote.name),
         None => format!("fetching {count} from {}", vote.name),
     };
+
     let fetch = MysqlAction::Fetch {
         from: address.to_owned(),
         set: vote.received.clone(),
-        limit: WAIT_SLICE * 4,
+        limit: FETCH_SLICE,
     };
     wait(Reason::Fetching, text).mysql(fetch)
 }
@@ -434,6 +467,7 @@ fn handle_veto(candidate: Candidate<'_>, election: &mut Election, why: &Message)
     if yielding::can_yield(candidate, election) {
         return end_turn(candidate, election, Reason::HookFailed, why);
     }
+
     let seconds = retry::ELECTION_TURN.delay.as_secs();
     wait(
         Reason::HookFailed,

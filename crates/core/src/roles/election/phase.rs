@@ -29,15 +29,16 @@ pub(super) const FENCE_TIMEOUT: Duration = Duration::from_millis(600);
 /// How long the leader waits for votes beyond the quorum, to find the most advanced candidate.
 const VOTE_WAIT: Duration = Duration::from_millis(500);
 
-/// The same after an operator's request. Members then vote anew, and non-sync replicas must first stop replicating.
+/// Replaces [`VOTE_WAIT`] after an operator's request. Members then vote anew, and non-sync replicas must first stop
+/// replicating.
 const REQUESTED_VOTE_WAIT: Duration = Duration::from_secs(3);
 
 /// Where a member stands in the election, in order. Votes come and go, so every step determines the phase anew, and it
 /// may be an earlier one than before.
 pub(super) enum Phase<'a> {
-    /// We are to override a paused lease, whose holder is not proven read-only. This has the holder and when its fence
-    /// was first requested, or `None` if it is not a member.
-    FencingPausedPrimary(Option<(&'a Member, Moment)>),
+    /// We are to override a paused lease, whose holder is not proven read-only. `None` means that the holder is not a
+    /// member, and so cannot be fenced.
+    FencingPausedPrimary(Option<PendingFence<'a>>),
     /// The failsafe may keep the old primary writable.
     FencingOldPrimary { name: &'a str, member: &'a Member },
     /// The local server may still commit.
@@ -70,6 +71,13 @@ pub(super) enum Phase<'a> {
     Vetoed(&'a Message),
     /// Every check has passed.
     Claiming(Won<'a>),
+}
+
+/// A remote fence that has yet to prove `member` read-only.
+pub(super) struct PendingFence<'a> {
+    pub(super) member: &'a Member,
+    /// When the fence was first requested.
+    pub(super) asked: Moment,
 }
 
 /// The evidence that the leader's claim takes.
@@ -118,8 +126,9 @@ pub(super) struct Forced<'a>(&'a [Lock<'a>]);
 impl<'a> Mandate<'a> {
     /// Returns the votes that were counted. The claim must fail if one of them has changed.
     pub(super) fn votes(&self) -> &'a [Lock<'a>] {
-        let (Self::Quorum(Quorum(votes)) | Self::Forced(Forced(votes))) = *self;
-        votes
+        match self {
+            Self::Quorum(Quorum(votes)) | Self::Forced(Forced(votes)) => votes,
+        }
     }
 }
 
@@ -135,111 +144,129 @@ pub(super) struct CaughtUp(());
 /// repeated until a pending write-enable from the old primary's agent can no longer take effect.
 pub(super) fn pause_checked<'a>(candidate: Candidate<'a>, election: &mut Election) -> Result<PauseChecked, Phase<'a>> {
     let Candidate { ctx, topology, .. } = candidate;
-    let Some(request) = policy::promotion_for_us(ctx).filter(|_| policy::paused_lease(ctx)) else {
-        return Ok(PauseChecked { overrides_lease: false });
+    let request = match policy::promotion_for_us(ctx) {
+        Some(request) if policy::paused_lease(ctx) => &request.record,
+        _ => return Ok(PauseChecked { overrides_lease: false }),
     };
+
     let overridden = PauseChecked { overrides_lease: true };
     if election.proven {
         return Ok(overridden);
     }
-    let Some(member) = election
-        .from
-        .as_ref()
-        .and_then(|name| topology.record.members.get(name))
-    else {
+
+    let old_primary = election.from.as_ref();
+    let Some(member) = old_primary.and_then(|name| topology.record.members.get(name)) else {
         // Treat this like a failed fence. The lease may never end, so an operator must be able to override it.
-        return if request.record.force {
-            Ok(overridden)
-        } else {
-            Err(Phase::FencingPausedPrimary(None))
-        };
+        if request.force {
+            return Ok(overridden);
+        }
+        return Err(Phase::FencingPausedPrimary(None));
     };
+
     let asked = *election.proving.get_or_insert(ctx.now);
     election.proven = match ctx.attempts(MysqlKind::FenceRemote).since(asked).result() {
-        Some(Ok(at)) => at >= asked + ENABLE_WRITES_WITHIN,
-        Some(Err(_)) => request.record.force,
+        Some(Ok(fenced_at)) => fenced_at >= asked + ENABLE_WRITES_WITHIN,
+        Some(Err(_)) => request.force,
         None => false,
     };
-    if election.proven {
-        Ok(overridden)
-    } else {
-        Err(Phase::FencingPausedPrimary(Some((member, asked))))
+    if !election.proven {
+        return Err(Phase::FencingPausedPrimary(Some(PendingFence { member, asked })));
     }
+
+    Ok(overridden)
 }
 
 /// Returns the phase that fences an old primary which the failsafe may keep writable. That happens while we still
 /// acknowledge, so that in-flight commits can finish. It is tried once per election, and nothing relies on its success.
 pub(super) fn unfenced_primary<'a>(candidate: Candidate<'a>, election: &mut Election) -> Option<Phase<'a>> {
-    let Candidate {
-        ctx, facts, topology, ..
-    } = candidate;
-    if takeover::is_deposed(ctx) {
+    let Candidate { ctx, topology, .. } = candidate;
+    let lease = &ctx.lease_node()?.record;
+    let may_use_failsafe = !lease.released && lease.failsafe_window_ms > 0;
+    if !may_use_failsafe || takeover::is_deposed(ctx) {
         return None;
     }
-    let lease = ctx
-        .lease_node()
-        .filter(|lease| !lease.record.released && lease.record.failsafe_window_ms > 0)?;
-    let receives = facts.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No);
-    let name = ctx
-        .last_writer()
-        .filter(|old| *old != ctx.me() && *old == lease.record.name)?;
+
+    let name = ctx.last_writer()?;
+    if name == ctx.me() || name != lease.name {
+        return None;
+    }
     let member = topology.record.members.get(name)?;
+
     let asked = *election.remote_fence.get_or_insert(ctx.now);
-    let has_ended = ctx
+    let fence_has_ended = ctx
         .attempts(MysqlKind::FenceRemote)
         .has_ended(asked, FENCE_TIMEOUT * 3 / 2);
-    (receives && !has_ended).then_some(Phase::FencingOldPrimary { name, member })
+    let is_receiving = ctx.channel().is_some_and(|channel| channel.io != IoThread::No);
+    if fence_has_ended || !is_receiving {
+        return None;
+    }
+
+    Some(Phase::FencingOldPrimary { name, member })
 }
 
 /// Checks that the local server neither commits nor acknowledges (`docs/internals/hazards.md#4-ack-after-vote`).
 pub(super) fn io_stopped<'a>(candidate: Candidate<'a>, election: &Election) -> Result<IoStopped, Phase<'a>> {
     let Candidate { ctx, local, facts, .. } = candidate;
+
     // A writable server must not vote, because its later commits would be in no vote. That can happen if `master` was
     // deleted externally. If this incarnation was writable, commits may finish until our fence completes.
     if !facts.super_read_only || local.may_still_commit(ctx) {
         return Err(Phase::FencingLocalServer);
     }
-    let channel = facts.channel.as_ref();
-    let stopped = channel.is_none_or(|channel| channel.io == IoThread::No);
+
+    let is_stopped = facts.channel.as_ref().is_none_or(|channel| channel.io == IoThread::No);
+    if !is_stopped && !state::is_fetching(candidate, election) {
+        return Err(Phase::StoppingIoThread);
+    }
+
+    // A pending action that enables semi-sync starts the IO thread last, so a stopped thread proves nothing until that
+    // action returns (`docs/internals/hazards.md#4-ack-after-vote`).
+    if ctx.actions().enabling != Enabling::No {
+        return Err(Phase::StoppingIoThread);
+    }
+
     // The probe result must be recent. The IO thread may have started since a probe from before the election. A probe
     // from before the fence completed lacks the commits that the fence waited for, but the last writer's vote must
-    // include them (`docs/internals/hazards.md#13-last-writer-lockout`). A pending action that enables semi-sync starts
-    // the IO thread last, so a stopped thread proves nothing until that action returns
-    // (`docs/internals/hazards.md#4-ack-after-vote`).
-    let settled = ctx.actions().enabling == Enabling::No;
-    let fetching = state::is_fetching(candidate, election);
-    if (stopped || fetching) && settled && ctx.facts_at() >= Some(election.noticed) && ctx.read_since_fence() {
-        return Ok(IoStopped(()));
+    // include them (`docs/internals/hazards.md#13-last-writer-lockout`).
+    let is_probe_recent = ctx.facts_at() >= Some(election.noticed) && ctx.read_since_fence();
+    if !is_probe_recent {
+        return Err(Phase::StoppingIoThread);
     }
-    Err(Phase::StoppingIoThread)
+
+    Ok(IoStopped(()))
 }
 
 /// Checks that we hold exactly one vote, and that it is valid under the current `topology` version.
 pub(super) fn voted(candidate: Candidate<'_>, stopped: IoStopped) -> Result<Voted, Phase<'_>> {
-    let Candidate {
-        ctx, facts, topology, ..
-    } = candidate;
-    let is_valid = |lock: &Versioned<Vote>| {
-        let vote = &lock.record;
-        // The vote must reflect our current eligibility and incarnation. A new incarnation may have less data
-        // (`docs/internals/hazards.md#7-relay-log-loss`).
-        let current = vote.topology_version == topology.version && vote.priority == candidate.priority();
-        let same_incarnation = facts.data_incarnation() == vote.incarnation;
-        // A no-op that the vote omits may have entered the watermark since.
-        let own = facts.executed.of_server(&facts.server_uuid);
-        let complete = vote
-            .received
-            .contains(&own.intersection(&topology::acknowledged(&topology.record, ctx)));
-        // A previous session's lock will disappear.
-        let is_ours = matches!(ctx.view.snapshot.session, Session::Connected { id, .. } if id == lock.owner);
-        current && same_incarnation && complete && is_ours
-    };
-    let own_locks: Vec<Lock<'_>> = ctx.own_locks().collect();
+    let own_locks: Vec<Lock<'_>> = candidate.ctx.own_locks().collect();
     match own_locks[..] {
-        [(_, lock)] if is_valid(lock) => Ok(Voted(())),
+        [(_, lock)] if is_own_vote_valid(candidate, lock) => Ok(Voted(())),
         [outdated, ..] => Err(Phase::Withdrawing(outdated)),
         [] => Err(Phase::Voting(stopped)),
     }
+}
+
+/// Returns whether our vote in `lock` still describes this member.
+fn is_own_vote_valid(candidate: Candidate<'_>, lock: &Versioned<Vote>) -> bool {
+    let Candidate {
+        ctx, facts, topology, ..
+    } = candidate;
+    let vote = &lock.record;
+
+    // The vote must reflect our current eligibility and incarnation. A new incarnation may have less data
+    // (`docs/internals/hazards.md#7-relay-log-loss`).
+    let is_current = vote.topology_version == topology.version && vote.priority == candidate.priority();
+    let is_same_incarnation = facts.data_incarnation() == vote.incarnation;
+
+    // A no-op that the vote omits may have entered the watermark since.
+    let own_gtids = facts.executed.of_server(&facts.server_uuid);
+    let own_acknowledged = own_gtids.intersection(&topology::acknowledged(&topology.record, ctx));
+    let is_complete = vote.received.contains(&own_acknowledged);
+
+    // A previous session's lock will disappear.
+    let is_from_this_session = matches!(ctx.view.snapshot.session, Session::Connected { id, .. } if id == lock.owner);
+
+    is_current && is_same_incarnation && is_complete && is_from_this_session
 }
 
 /// Checks that our vote is the first eligible one.
@@ -263,19 +290,23 @@ pub(super) fn mandate<'a>(
         votes,
         ..
     } = candidate;
+
     let request = policy::promotion_for_us(ctx);
     if request.is_some_and(|request| request.record.force) {
         await_likely_voters(candidate, election)?;
         election.take_lead(ctx.now);
         return Ok(Mandate::Forced(Forced(votes)));
     }
+
     quorum::check_current(ctx, votes).map_err(Phase::AwaitingQuorum)?;
     await_likely_voters(candidate, election)?;
+
     let mode = topology.record.durability.mode;
     let missing = topology::not_received(&topology.record, ctx, votes).subtract(&facts.received());
     if mode != DurabilityMode::Async && !missing.is_empty() {
         return Err(Phase::BehindWatermark(missing));
     }
+
     election.take_lead(ctx.now);
     if mode == DurabilityMode::Async && request.is_none() && ctx.standby().is_none() {
         check_lag(candidate, election)?;
@@ -286,16 +317,21 @@ pub(super) fn mandate<'a>(
 /// Gives the other live candidates a moment to vote, since they may have more.
 fn await_likely_voters<'a>(candidate: Candidate<'a>, election: &Election) -> Result<(), Phase<'a>> {
     let ctx = candidate.ctx;
-    let after_request = policy::promotion_for_us(ctx).map(|request| {
-        request.first_seen + REQUESTED_VOTE_WAIT.min(Duration::from_millis(request.record.timeout_ms) / 2)
-    });
-    let has_time = ctx.now < election.noticed + VOTE_WAIT || after_request.is_some_and(|until| ctx.now < until);
-    let awaited = ctx
-        .others()
-        .find(|agent| !candidate.has_vote_of(&agent.name) && candidates::is_likely_voter(ctx, agent));
-    awaited
-        .filter(|_| has_time)
-        .map_or(Ok(()), |agent| Err(Phase::AwaitingVoter(&agent.name)))
+    let mut deadline = election.noticed + VOTE_WAIT;
+    if let Some(request) = policy::promotion_for_us(ctx) {
+        let half_of_timeout = Duration::from_millis(request.record.timeout_ms) / 2;
+        deadline = deadline.max(request.first_seen + REQUESTED_VOTE_WAIT.min(half_of_timeout));
+    }
+    if ctx.now >= deadline {
+        return Ok(());
+    }
+
+    for agent in ctx.others() {
+        if !candidate.has_vote_of(&agent.name) && candidates::is_likely_voter(ctx, agent) {
+            return Err(Phase::AwaitingVoter(&agent.name));
+        }
+    }
+    Ok(())
 }
 
 /// In `async` mode, blocks automatic promotion if the lag is unknown or exceeds `failover.max_lag`.
@@ -304,19 +340,27 @@ fn await_likely_voters<'a>(candidate: Candidate<'a>, election: &Election) -> Res
 /// returning last writer that has everything but voted later.
 fn check_lag<'a>(candidate: Candidate<'a>, election: &Election) -> Result<(), Phase<'a>> {
     let Candidate { ctx, facts, .. } = candidate;
-    let (received, max_lag) = (facts.received(), ctx.view.config.max_lag);
     let is_catching_up = !candidate.missing().is_empty() || candidate.has_unapplied();
-    // The watermark is at most one renewal old. Having it outweighs the heartbeat's age.
-    let watermark = ctx.lease_node().map(|lease| &lease.record.watermark);
-    let has_watermark = watermark.is_some_and(|watermark| !watermark.is_empty() && received.contains(watermark));
-    if is_catching_up || has_watermark || ctx.last_writer().is_some_and(|name| candidate.has_vote_of(name)) {
+    let last_writer_has_voted = ctx.last_writer().is_some_and(|name| candidate.has_vote_of(name));
+    if is_catching_up || last_writer_has_voted {
         return Ok(());
     }
-    let since_vacancy = ctx.facts_at().unwrap_or(ctx.now).since(election.noticed);
-    match facts.heartbeat_age.map(|age| age.saturating_sub(since_vacancy)) {
-        Some(lag) if lag <= max_lag => Ok(()),
-        lag => Err(Phase::TooFarBehind(lag)),
+
+    // The watermark is at most one renewal old. Having it outweighs the heartbeat's age.
+    if let Some(lease) = ctx.lease_node()
+        && !lease.record.watermark.is_empty()
+        && facts.received().contains(&lease.record.watermark)
+    {
+        return Ok(());
     }
+
+    let time_without_primary = ctx.facts_at().unwrap_or(ctx.now).since(election.noticed);
+    let lag = facts.heartbeat_age.map(|age| age.saturating_sub(time_without_primary));
+    if lag.is_none_or(|lag| lag > ctx.view.config.max_lag) {
+        return Err(Phase::TooFarBehind(lag));
+    }
+
+    Ok(())
 }
 
 /// Checks that the local server has executed its relay log, and then every transaction of every vote.
@@ -324,6 +368,7 @@ pub(super) fn caught_up(candidate: Candidate<'_>) -> Result<CaughtUp, Phase<'_>>
     if candidate.has_unapplied() {
         return Err(Phase::ApplyingRelayLog);
     }
+
     let missing = candidate.missing();
     if missing.is_empty() {
         Ok(CaughtUp(()))

@@ -30,6 +30,7 @@ const STALL_TIME: Duration = Duration::from_secs(2);
 pub(crate) struct Election {
     /// When this agent noticed that there is no primary.
     pub(crate) noticed: Moment,
+    /// Why there is no primary.
     pub(super) cause: Reason,
     /// The previous primary.
     pub(crate) from: Option<String>,
@@ -73,14 +74,15 @@ impl Election {
 
     /// Returns when the election began, if this agent leads it with a quorum.
     pub(crate) fn leading(&self) -> Option<Moment> {
-        self.led().map(|_| self.noticed)
+        self.led_at().map(|_| self.noticed)
     }
 
     /// Returns when this agent took the lead.
-    pub(super) fn led(&self) -> Option<Moment> {
+    pub(super) fn led_at(&self) -> Option<Moment> {
         self.lead.map(|lead| lead.since)
     }
 
+    /// Begins our turn as the election leader, unless it has begun already.
     pub(super) fn take_lead(&mut self, now: Moment) {
         self.lead.get_or_insert(Lead {
             since: now,
@@ -90,11 +92,11 @@ impl Election {
 
     /// Returns the durations of an election that has been won `now`, for the history record.
     pub(crate) fn durations(&self, now: Moment) -> Phases {
-        let led = self.led().unwrap_or(self.noticed);
-        let caught_up = self.lead.and_then(|lead| lead.caught_up).unwrap_or(led);
+        let led_at = self.led_at().unwrap_or(self.noticed);
+        let caught_up = self.lead.and_then(|lead| lead.caught_up).unwrap_or(led_at);
         Phases {
-            elected: in_ms(led.since(self.noticed)),
-            caught_up: in_ms(caught_up.since(led)),
+            elected: in_ms(led_at.since(self.noticed)),
+            caught_up: in_ms(caught_up.since(led_at)),
             claimed: in_ms(now.since(caught_up)),
             ..Phases::default()
         }
@@ -107,14 +109,16 @@ impl Election {
             claim.lease_over = claim.lease_over.max(earlier.lease_over);
             claim.released &= earlier.released;
         }
-        self.lead
-            .get_or_insert(Lead {
-                since: self.noticed,
-                caught_up: None,
-            })
-            .caught_up
-            .get_or_insert(claim.at);
-        self.claim.insert(claim).wait_until
+
+        let lead = self.lead.get_or_insert(Lead {
+            since: self.noticed,
+            caught_up: None,
+        });
+        lead.caught_up.get_or_insert(claim.at);
+
+        let wait_until = claim.wait_until;
+        self.claim = Some(claim);
+        wait_until
     }
 }
 
@@ -132,7 +136,7 @@ pub(crate) struct Requeue {
     /// The lock that we withdrew. The move is incomplete while it exists, because a busy executor drops writes.
     pub(crate) lock: i64,
     pub(crate) at: Moment,
-    /// How many other members could have led at that time.
+    /// How many other members were eligible to lead at that time.
     pub(crate) rivals: usize,
 }
 
@@ -170,13 +174,18 @@ impl<'a> Candidate<'a> {
         self.votes.iter().any(|(_, lock)| lock.record.name == name)
     }
 
-    /// Returns the votes of the other eligible candidates.
-    pub(super) fn rivals(self) -> impl Iterator<Item = &'a Vote> {
+    /// Returns the votes of the other members, lowest sequence first.
+    pub(super) fn other_votes(self) -> impl Iterator<Item = &'a Vote> {
         let me = self.ctx.me();
         self.votes
             .iter()
             .map(|(_, lock)| &lock.record)
-            .filter(move |vote| vote.name != me && vote.priority > 0)
+            .filter(move |vote| vote.name != me)
+    }
+
+    /// Returns the votes of the other eligible candidates.
+    pub(super) fn rivals(self) -> impl Iterator<Item = &'a Vote> {
+        self.other_votes().filter(|vote| vote.priority > 0)
     }
 
     /// Returns the GTIDs that the votes have and the local server has not received.
@@ -187,10 +196,9 @@ impl<'a> Candidate<'a> {
     /// Returns the vote and address of the member to fetch [`Self::missing`] from.
     pub(super) fn source(self) -> Option<(&'a Vote, &'a str)> {
         let (_, lock) = quorum::best_source(self.votes, self.ctx.me(), &self.missing())?;
-        Some((
-            &lock.record,
-            self.topology.record.members.get(&lock.record.name)?.address.as_str(),
-        ))
+        let vote = &lock.record;
+        let member = self.topology.record.members.get(&vote.name)?;
+        Some((vote, &member.address))
     }
 
     /// Returns the part of `required` that the local server has not executed.
@@ -206,16 +214,16 @@ impl<'a> Candidate<'a> {
     pub(super) fn priority(self) -> u32 {
         let Self { ctx, local, .. } = self;
         let configured = ctx.view.config.priority;
-        match policy::manual_promotion(ctx) {
-            Some(request) if request.record.to == ctx.me() => configured.max(1),
-            Some(_) => 0,
-            None if policy::promotion_blocker(ctx, &local.epochs).is_some()
-                || candidates::deprioritized(ctx, &local.eligibility).is_some() =>
-            {
-                0
-            }
-            None => configured,
+
+        // An operator's choice overrides the configured priority and the policy.
+        if let Some(request) = policy::manual_promotion(ctx) {
+            let is_target = request.record.to == ctx.me();
+            return if is_target { configured.max(1) } else { 0 };
         }
+
+        let is_barred = policy::promotion_blocker(ctx, &local.epochs).is_some()
+            || candidates::deprioritized(ctx, &local.eligibility).is_some();
+        if is_barred { 0 } else { configured }
     }
 
     /// Returns the sequence of our newest lock.
@@ -230,10 +238,11 @@ impl<'a> Candidate<'a> {
 
     /// Returns true if the relay log has unapplied transactions that no other voter has received.
     pub(super) fn has_unique_unapplied(self) -> bool {
-        let others = self.votes.iter().filter(|(_, lock)| lock.record.name != self.ctx.me());
-        let available = others.fold(self.facts.executed.clone(), |all, (_, lock)| {
-            all.union(&lock.record.received)
-        });
+        let mut available = self.facts.executed.clone();
+        for vote in self.other_votes() {
+            available = available.union(&vote.received);
+        }
+
         !available.contains(&self.facts.received())
     }
 
@@ -247,8 +256,13 @@ impl<'a> Candidate<'a> {
     /// `led_at`. The error may be transient (lock timeout, full disk), and rule `RepairReplication` only retries when
     /// there is a primary. Data conflicts need an operator.
     pub(super) fn should_restart_applier(self, channel: &Channel, led_at: Option<Moment>) -> bool {
-        let recent = (self.ctx.now - retry::START_APPLIER.delay).max(led_at.unwrap_or(Moment(0)));
-        !has_data_conflict(channel) && !self.applier_started_since(recent)
+        if has_data_conflict(channel) {
+            return false;
+        }
+
+        let one_delay_ago = self.ctx.now - retry::START_APPLIER.delay;
+        let cutoff = led_at.map_or(one_delay_ago, |led_at| led_at.max(one_delay_ago));
+        !self.applier_started_since(cutoff)
     }
 
     /// Returns true if an applier start was attempted since `since`.
@@ -265,14 +279,14 @@ pub(super) fn wait(reason: Reason, text: impl Into<Message>) -> Outcome {
 /// Stops the fetch of an election that another member has won. It may use the agent's own account and never compared
 /// GTID sets, so it must not become regular replication.
 pub(crate) fn stop_fetch(ctx: &Context<'_>, election: &Election) -> Option<Outcome> {
-    election.fetching?;
-    let channel = ctx.facts().filter(|_| ctx.healthy())?.channel.as_ref()?;
-    let outcome = Outcome::wait(
-        Role::Replica,
-        Reason::Repointing,
-        "the election is over; stopping the fetch",
-    );
-    (channel.io != IoThread::No).then(|| outcome.mysql(MysqlAction::StopIo).urgent())
+    if election.fetching.is_none() || !ctx.healthy() {
+        return None;
+    }
+    if ctx.channel()?.io == IoThread::No {
+        return None;
+    }
+
+    Some(wait(Reason::Repointing, "the election is over; stopping the fetch").mysql(MysqlAction::StopIo))
 }
 
 /// Returns true if the IO thread runs for a fetch that we, as the leader, still need. Otherwise rule `StopIoThread`
@@ -282,11 +296,14 @@ pub(crate) fn stop_fetch(ctx: &Context<'_>, election: &Election) -> Option<Outco
 /// stays valid meanwhile: the source is a read-only voter, and we acknowledge nothing.
 pub(super) fn is_fetching(candidate: Candidate<'_>, election: &Election) -> bool {
     let Candidate { ctx, facts, votes, .. } = candidate;
-    let channel = facts.channel.as_ref().filter(|channel| channel.io != IoThread::No);
-    election.fetching.is_some()
-        && !facts.semi_sync.may_acknowledge()
-        && quorum::leader(votes).is_some_and(|(_, lock)| lock.record.name == ctx.me())
-        && channel
-            .zip(candidate.source())
-            .is_some_and(|(channel, (_, address))| channel.source == address)
+    if election.fetching.is_none() || facts.semi_sync.may_acknowledge() {
+        return false;
+    }
+    let Some(channel) = &facts.channel else { return false };
+    let Some((_, source_address)) = candidate.source() else {
+        return false;
+    };
+
+    let is_leader = quorum::leader(votes).is_some_and(|(_, lock)| lock.record.name == ctx.me());
+    is_leader && channel.io != IoThread::No && channel.source == source_address
 }

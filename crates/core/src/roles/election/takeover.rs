@@ -17,7 +17,7 @@ use crate::local_state::LocalState;
 use crate::message::incident;
 use crate::model::action::{MysqlAction, MysqlKind, Op, Path, Purpose, Tries};
 use crate::model::reason::Reason;
-use crate::model::records::{Lease, Role};
+use crate::model::records::{Durability, Lease, Role, Topology};
 use crate::model::rule::Rule;
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
@@ -63,49 +63,67 @@ impl Checks {
 
     /// Returns the `lease` version whose holder we suspect. This is the pre-vote.
     pub(crate) fn suspects(&self, ctx: &Context<'_>) -> Option<i32> {
-        ctx.connected()?;
-        self.confirmed
-            .filter(|at| ctx.now < *at + PRE_VOTE_TTL)
-            .map(|_| self.lease)
+        let confirmed_at = self.confirmed?;
+        if ctx.connected().is_none() || ctx.now >= confirmed_at + PRE_VOTE_TTL {
+            return None;
+        }
+
+        Some(self.lease)
     }
 
+    /// Records the result of the pending check, if it has one, and schedules the next check.
     fn record_result(&mut self, ctx: &Context<'_>) {
         let Some(asked) = self.asked else { return };
-        let failed = match ctx.attempts(MysqlKind::Reach).since(asked).result() {
-            None => return,
-            Some(Ok(at)) => return *self = Self::new(self.lease, at + CHECK_INTERVAL),
-            Some(Err(failure)) => failure.at,
+
+        match ctx.attempts(MysqlKind::Reach).since(asked).result() {
+            None => {}
+            Some(Ok(reached_at)) => *self = Self::new(self.lease, reached_at + CHECK_INTERVAL),
+            Some(Err(failure)) => self.record_failure(ctx, asked, failure.at),
+        }
+    }
+
+    /// Records a failed check. It confirms the suspicion if nothing has arrived since the failed check before it.
+    fn record_failure(&mut self, ctx: &Context<'_>, asked: Moment, failed_at: Moment) {
+        let is_reading_current = ctx.facts_at() >= Some(asked);
+        let position = match ctx.channel() {
+            Some(channel) if is_reading_current => Some(channel.read_position),
+            _ => None,
         };
-        let position = ctx
-            .channel()
-            .filter(|_| ctx.facts_at() >= Some(asked))
-            .map(|channel| channel.read_position);
         let is_first = self.position.is_none() && position.is_some();
-        // A rejected connection fails at once, which would leave no time to receive anything between two checks.
-        let due = if is_first {
-            failed.max(asked + CONNECT_TIMEOUT)
+        let received_nothing = position.is_some() && position == self.position;
+
+        self.due = if is_first {
+            // A rejected connection fails at once, which would leave no time to receive anything between two checks.
+            failed_at.max(asked + CONNECT_TIMEOUT)
         } else {
-            failed + CHECK_INTERVAL
+            failed_at + CHECK_INTERVAL
         };
-        *self = Self {
-            position,
-            confirmed: (position.is_some() && position == self.position).then_some(failed),
-            ..Self::new(self.lease, due)
-        };
+        self.asked = None;
+        self.position = position;
+        self.confirmed = received_nothing.then_some(failed_at);
     }
 }
 
 /// Checks a primary whose renewal is overdue, and deposes it once enough members suspect it.
 pub(crate) fn step(ctx: &Context<'_>, checks: &mut Option<Checks>, local: &LocalState) -> Option<Ruling> {
-    let lease = revocable_lease(ctx).filter(|lease| ctx.now >= overdue_at(lease) && ctx.member().is_some());
-    checks.take_if(|checks| lease.is_none_or(|lease| lease.version != checks.lease));
-    let lease = lease?;
+    let lease = match revocable_lease(ctx) {
+        Some(lease) if ctx.now >= overdue_at(lease) && ctx.member().is_some() => lease,
+        _ => {
+            *checks = None;
+            return None;
+        }
+    };
+
+    let was_renewed = checks.is_some_and(|checks| checks.lease != lease.version);
+    if was_renewed {
+        *checks = None;
+    }
     let checks = checks.get_or_insert(Checks::new(lease.version, ctx.now));
     checks.record_result(ctx);
-    try_rule!(
-        Rule::DeposePrimary,
-        checks.suspects(ctx).and_then(|_| depose(ctx, local, lease))
-    );
+
+    if checks.suspects(ctx).is_some() {
+        try_rule!(Rule::DeposePrimary, depose(ctx, local, lease));
+    }
     try_rule!(Rule::CheckOverduePrimary, check(ctx, checks, &lease.record.name));
     None
 }
@@ -127,20 +145,25 @@ fn overdue_at(lease: &Versioned<Lease>) -> Moment {
 /// The holder must have been published. Before that, the sync set is not its own yet, and its lease may stand for an
 /// earlier one that still runs (`docs/internals/hazards.md#2-early-release`).
 fn revocable_lease<'a>(ctx: &Context<'a>) -> Option<&'a Versioned<Lease>> {
-    let (lease, topology) = (ctx.lease_node()?, &ctx.topology()?.record);
-    let (record, durability) = (&lease.record, &topology.durability);
+    let lease = ctx.lease_node()?;
+    let topology = &ctx.topology()?.record;
+    let record = &lease.record;
+
     let opted_in = ctx.view.config.fast_takeover && record.overdue_ms > 0;
     let published = record.epoch == topology.epoch && topology.last_writer.as_ref() == Some(&record.name);
     let in_use = record.writes_enabled && !record.released && record.paused.is_none();
-    (opted_in && published && in_use && durability.is_enforced()).then_some(lease)
+    (opted_in && published && in_use && topology.durability.is_enforced()).then_some(lease)
 }
 
+/// Requests a connection check of the primary, if one is due.
 fn check(ctx: &Context<'_>, checks: &mut Checks, primary: &str) -> Option<Outcome> {
     if ctx.now < checks.due {
         return None;
     }
+
     let address = ctx.topology()?.record.members.get(primary)?.address.clone();
     checks.asked.get_or_insert(ctx.now);
+
     let text = format!("the lease renewal of {primary} is overdue; checking that it is reachable");
     // A saturated server may be slow to greet, and must not be deposed.
     let reach = MysqlAction::Reach {
@@ -163,52 +186,85 @@ fn check(ctx: &Context<'_>, checks: &mut Checks, primary: &str) -> Option<Outcom
 /// The versions exclude a renewal, a pause and any change of the durability settings. Without `master`, the primary
 /// cannot renew, and no member can replicate from it (`docs/internals/hazards.md#22-restored-acknowledgements`).
 fn depose(ctx: &Context<'_>, local: &LocalState, lease: &Versioned<Lease>) -> Option<Outcome> {
-    let (topology, master, primary) = (ctx.topology()?, ctx.others_master()?, &lease.record.name);
+    let topology = ctx.topology()?;
+    let master = ctx.others_master()?;
+    let primary = &lease.record.name;
     let durability = &topology.record.durability;
-    let agrees = |name: &&String| {
-        let suspects = *name == ctx.me()
-            || ctx
-                .agent(name)
-                .is_some_and(|agent| agent.suspects == Some(lease.version));
-        suspects
-            && ctx
-                .server_of(name)
-                .is_some_and(|server| durability.retains_all(name, &server.incarnation))
-    };
-    let agreed: Vec<&str> = durability.sync.iter().filter(agrees).map(String::as_str).collect();
-    // One vote can be a quorum. Our own bad link must still not be enough, if there is another replica to ask.
-    let mut others = ctx.others().filter(|agent| agent.name != *primary);
-    let is_asked = |name: &&String| *name != primary && !non_sync::is_outside(&ctx.view.snapshot, name);
-    let is_confirmed = topology.record.members.keys().filter(is_asked).count() <= 1
-        || others.any(|agent| agent.suspects == Some(lease.version));
-    if agreed.len() < durability.votes_needed() || !is_confirmed {
+
+    let pre_voters = pre_voters(ctx, durability, lease);
+    if pre_voters.len() < durability.votes_needed() || !is_suspicion_shared(ctx, &topology.record, lease) {
         return None;
     }
-    let may_lead = ctx.view.config.priority > 0
-        && policy::promotion_blocker(ctx, &local.epochs).is_none()
-        && candidates::deprioritized(ctx, &local.eligibility).is_none();
-    // `promotion_blocker` has covered the cooldown. The failure itself takes evidence away, such as a working channel.
-    if !may_lead || !matches!(readiness::failover(ctx, false), Readiness::Ready | Readiness::Unproven) {
+    if !would_election_succeed(ctx, local) {
         return None;
     }
+
     let text = format!(
         "fast takeover: {primary} is unreachable from {}; deposing it",
-        agreed.join(", ")
+        pre_voters.join(", ")
     );
+    let next = topology::without_primary(&topology.record, ctx, Reason::FastTakeover);
     let ops = vec![
         Op::Check(Path::Lease, lease.version),
-        Op::set_topology(
-            topology::without_primary(&topology.record, ctx, Reason::FastTakeover),
-            topology.version,
-        ),
+        Op::set_topology(next, topology.version),
         Op::Delete(Path::Master, master.version),
         incident(ctx, Reason::FastTakeover, primary, text.clone()),
     ];
-    Some(
-        Outcome::wait(Role::Replica, Reason::FastTakeover, text)
-            .write(Purpose::Depose, ops)
-            .urgent(),
-    )
+    let outcome = Outcome::wait(Role::Replica, Reason::FastTakeover, text);
+    Some(outcome.write(Purpose::Depose, ops).urgent())
+}
+
+/// Returns the members of the sync set that suspect the holder of `lease`, and whose votes would count. The caller has
+/// established that this agent suspects it.
+fn pre_voters<'a>(ctx: &Context<'_>, durability: &'a Durability, lease: &Versioned<Lease>) -> Vec<&'a str> {
+    let mut names = Vec::new();
+    for name in &durability.sync {
+        let suspects = name == ctx.me()
+            || ctx
+                .agent(name)
+                .is_some_and(|agent| agent.suspects == Some(lease.version));
+        let vote_would_count = ctx
+            .server_of(name)
+            .is_some_and(|server| durability.retains_all(name, &server.incarnation));
+        if suspects && vote_would_count {
+            names.push(name.as_str());
+        }
+    }
+    names
+}
+
+/// Returns whether another replica also suspects the holder of `lease`, or there is no other replica to ask. One vote
+/// can be a quorum, but our own bad link must not be enough to depose the primary.
+fn is_suspicion_shared(ctx: &Context<'_>, topology: &Topology, lease: &Versioned<Lease>) -> bool {
+    let primary = &lease.record.name;
+    let voting_replicas = topology
+        .members
+        .keys()
+        .filter(|name| *name != primary && !non_sync::is_outside(&ctx.view.snapshot, name))
+        .count();
+    if voting_replicas <= 1 {
+        return true;
+    }
+
+    ctx.others()
+        .any(|agent| agent.name != *primary && agent.suspects == Some(lease.version))
+}
+
+/// Returns whether this server may be promoted, and nothing is known to prevent a failover.
+fn would_election_succeed(ctx: &Context<'_>, local: &LocalState) -> bool {
+    let may_lead = ctx.view.config.priority > 0
+        && policy::promotion_blocker(ctx, &local.epochs).is_none()
+        && candidates::deprioritized(ctx, &local.eligibility).is_none();
+    if !may_lead {
+        return false;
+    }
+
+    // `promotion_blocker` has covered the cooldown.
+    let in_cooldown = false;
+    let readiness = readiness::failover(ctx, in_cooldown);
+
+    // `Unproven` is enough, because the failure itself takes evidence away, such as a working channel.
+    matches!(readiness, Readiness::Ready | Readiness::Unproven)
 }
 
 /// Returns whether the lease's holder was deposed. It is unreachable, so the election neither waits for it nor tries to
@@ -221,8 +277,9 @@ pub(super) fn is_deposed(ctx: &Context<'_>) -> bool {
 
 /// Returns whether these votes prove that the deposed primary cannot get another commit acknowledged.
 ///
-/// With |S| − k + 1 members of the sync set stopped, fewer than k are left. Neither the last writer's vote nor
-/// `--allow-data-loss` can stand in for them. The claim checks the `topology` version, so S and k are still in force.
+/// Once a quorum of the sync set has stopped its IO threads, fewer members are left than the ack count. Neither the
+/// last writer's vote nor `--allow-data-loss` can stand in for that quorum. The claim checks the `topology` version, so
+/// the sync set and the ack count are still in force.
 pub(super) fn is_revoked(ctx: &Context<'_>, counted: &[Lock<'_>]) -> bool {
     let has_quorum = |durability| quorum::check(counted, &durability, None).is_ok();
     is_deposed(ctx) && ctx.counted_by().is_some_and(has_quorum)

@@ -22,46 +22,75 @@ use crate::records::ownership::master_of;
 use crate::records::topology;
 use crate::recovery::restart;
 
+/// How many ZooKeeper call timeouts the primary's grace period includes if `master` is gone.
+const CALLS_WITHOUT_MASTER: u32 = 1;
+
+/// How many call timeouts the grace period includes while `master` still exists.
+const CALLS_WITH_MASTER: u32 = 2;
+
+/// How many call timeouts the grace period includes under the failsafe, with or without `master`.
+const CALLS_UNDER_FAILSAFE: u32 = 2;
+
+/// The primary counts as writing for this many heartbeat intervals after its last transaction arrived.
+const WRITING_FOR_HEARTBEATS: u32 = 3;
+
 /// Returns why there is no primary, or `None` if there is one.
 pub(crate) fn cause(ctx: &Context<'_>, receiver: &Receiver) -> Option<Reason> {
-    let topology = ctx.topology()?;
-    ctx.connected()?;
-    if ctx.own_master().is_some() {
+    let topology = &ctx.topology()?.record;
+    if ctx.connected().is_none() || ctx.own_master().is_some() {
         return None;
     }
-    let released = topology.record.primary.is_none() && ctx.lease_node().is_none_or(|lease| lease.record.released);
-    let cause = match topology.record.reason {
+
+    // A ZooKeeper election resets session timeouts, so `master` can outlive the lease. The claim checks the lease
+    // version, so a late renewal makes it fail.
+    if ctx.view.snapshot.master.present().is_some() {
+        let is_stale = ctx.now >= ctx.lease_over_at() && had_time_to_renew(ctx, receiver, CALLS_WITH_MASTER);
+        if !is_stale {
+            return None;
+        }
+    }
+
+    let is_released = topology.primary.is_none() && ctx.lease_node().is_none_or(|lease| lease.record.released);
+    let cause = match topology.reason {
         // `standby follow` has ended the last epoch.
-        Reason::Standby if topology.record.primary.is_none() => Reason::Standby,
-        _ if !released => Reason::AgentLost,
+        Reason::Standby if topology.primary.is_none() => Reason::Standby,
+        _ if !is_released => Reason::AgentLost,
         // The role was released for a manual promotion, which may have been abandoned. A winner that inherited this
         // reason would appear manually read-only and never enable writes.
         Reason::ManualReadOnly => Reason::ManualPromotion,
         reason => reason,
     };
-    if ctx.view.snapshot.master.present().is_none() {
-        return Some(cause);
-    }
-    // A ZooKeeper election resets session timeouts, so `master` can outlive the lease. The claim checks the lease
-    // version, so a late renewal makes it fail.
-    (ctx.now >= ctx.lease_over_at() && had_time_to_renew(ctx, receiver, 2)).then_some(cause)
+    Some(cause)
 }
 
-/// Returns whether the primary has had a grace period since ZooKeeper and its own host were both reachable again.
+/// Returns whether the primary has had a grace period since ZooKeeper and its own host were both reachable again, or
+/// needs none because its host has failed. `calls` is passed to [`grace_period`].
 fn had_time_to_renew(ctx: &Context<'_>, receiver: &Receiver, calls: u32) -> bool {
-    let Some((connected, _)) = ctx.connected() else {
+    let Some((connected_at, _)) = ctx.connected() else {
         return false;
     };
-    let since = receiver
-        .primary_returned
-        .map_or(connected, |returned| returned.max(connected));
-    // Silence alone may have come from our own network. Without the failsafe, nothing checks the primary's host.
-    let is_checked = ctx
-        .lease_node()
-        .is_some_and(|lease| lease.record.failsafe_window_ms > 0);
-    let is_gone = !is_checked || ctx.attempts(MysqlKind::Reach).since(connected).failure().is_some();
-    ctx.now >= since + grace_period(ctx, &receiver.growth, calls)
-        || (is_gone && fell_silent_early(ctx, &receiver.growth))
+
+    let reachable_since = match receiver.primary_returned {
+        Some(returned_at) => returned_at.max(connected_at),
+        None => connected_at,
+    };
+    if ctx.now >= reachable_since + grace_period(ctx, &receiver.growth, calls) {
+        return true;
+    }
+
+    // Silence alone may have come from our own network, so a check of the primary's host must have failed too. Without
+    // the failsafe, there are no such checks.
+    let check_has_failed = ctx.attempts(MysqlKind::Reach).since(connected_at).failure().is_some();
+    if lease_has_failsafe(ctx) && !check_has_failed {
+        return false;
+    }
+
+    fell_silent_early(ctx, &receiver.growth)
+}
+
+fn lease_has_failsafe(ctx: &Context<'_>) -> bool {
+    ctx.lease_node()
+        .is_some_and(|lease| lease.record.failsafe_window_ms > 0)
 }
 
 /// Returns true if the lease has expired and the primary's writes stopped arriving in its first half.
@@ -69,44 +98,50 @@ fn had_time_to_renew(ctx: &Context<'_>, receiver: &Receiver, calls: u32) -> bool
 /// The primary's host or network has then failed, perhaps with the ZooKeeper leader, and a grace period is pointless. A
 /// primary that only lost ZooKeeper would have written until near the lease's end. False if we never saw it write.
 fn fell_silent_early(ctx: &Context<'_>, growth: &Growth) -> bool {
-    let Some((lease, last_received)) = ctx.lease_node().zip(growth.grew()) else {
+    let Some(lease) = ctx.lease_node() else { return false };
+    let Some(last_received) = growth.grew() else {
         return false;
     };
-    let half = Duration::from_millis(lease.record.ttl_ms).saturating_sub(ctx.view.config.fencing_budget) / 2;
-    ctx.now >= ctx.lease_over_at() && last_received <= lease.first_seen + half
+
+    let usable_ttl = Duration::from_millis(lease.record.ttl_ms).saturating_sub(ctx.view.config.fencing_budget);
+    let halfway = lease.first_seen + usable_ttl / 2;
+    ctx.now >= ctx.lease_over_at() && last_received <= halfway
 }
 
-/// Returns the grace period that the primary gets after we reconnect, before an election starts.
+/// Returns the grace period that the primary gets after we reconnect, before an election starts. It is one
+/// renewal interval plus `calls` ZooKeeper call timeouts.
 ///
 /// Under the failsafe it may still be writable, and stopping IO threads would block its commits. It then gets two call
 /// timeouts, or a full lease TTL while its writes keep arriving.
 fn grace_period(ctx: &Context<'_>, growth: &Growth, calls: u32) -> Duration {
-    let primary = ctx.primary_intervals();
-    let failsafe = ctx
-        .lease_node()
-        .is_some_and(|lease| lease.record.failsafe_window_ms > 0);
-    let grace = primary.renew() + ctx.view.config.op_timeout * if failsafe { 2 } else { calls };
-    let is_writing = growth
-        .grew()
-        .is_some_and(|at| ctx.now.since(at) <= primary.heartbeat() * 3);
-    match ctx.connected() {
-        Some((_, session_timeout)) if failsafe && is_writing => grace.max(session_timeout),
-        _ => grace,
+    let intervals = ctx.primary_intervals();
+    let call_timeout = ctx.view.config.op_timeout;
+    if !lease_has_failsafe(ctx) {
+        return intervals.renew() + call_timeout * calls;
     }
+
+    let grace = intervals.renew() + call_timeout * CALLS_UNDER_FAILSAFE;
+    let max_silence = intervals.heartbeat() * WRITING_FOR_HEARTBEATS;
+    let is_writing = growth.grew().is_some_and(|at| ctx.now.since(at) <= max_silence);
+    if is_writing && let Some((_, session_timeout)) = ctx.connected() {
+        return grace.max(session_timeout);
+    }
+    grace
 }
 
 /// After we reconnect, gives the primary time to recreate `master` before an election starts.
 pub(crate) fn await_renewal(ctx: &Context<'_>, receiver: &Receiver) -> Option<Outcome> {
-    ctx.connected()?;
-    let released = ctx.lease_node().is_some_and(|lease| lease.record.released);
-    let settled = had_time_to_renew(ctx, receiver, 1);
-    if released || settled || takeover::is_deposed(ctx) || ctx.last_writer() == Some(ctx.me()) {
+    if ctx.connected().is_none() || ctx.last_writer() == Some(ctx.me()) {
         return None;
     }
-    Some(wait(
-        Reason::Settling,
-        "ZooKeeper or the primary has just become reachable; giving the primary time to renew its lease",
-    ))
+
+    let is_released = ctx.lease_node().is_some_and(|lease| lease.record.released);
+    if is_released || takeover::is_deposed(ctx) || had_time_to_renew(ctx, receiver, CALLS_WITHOUT_MASTER) {
+        return None;
+    }
+
+    let text = "ZooKeeper or the primary has just become reachable; giving the primary time to renew its lease";
+    Some(wait(Reason::Settling, text))
 }
 
 /// The first agent that notices the loss of the primary clears `topology.primary`
@@ -120,15 +155,17 @@ pub(super) fn clear_primary(ctx: &Context<'_>, cause: Reason) -> Option<Outcome>
     let lost = topology.record.primary.clone()?;
     let next = topology::without_primary(&topology.record, ctx, cause);
     let detail = format!("lost the primary of epoch {}", topology.record.epoch);
-    let mut ops = match ctx.view.snapshot.master.present() {
-        Some(_) => Vec::new(),
-        None => check_no_master(ctx, topology.record.epoch),
-    };
-    ops.extend(ctx.lease_node().map(|lease| Op::Check(Path::Lease, lease.version)));
-    ops.extend([
-        Op::set_topology(next, topology.version),
-        incident(ctx, cause, &lost, detail),
-    ]);
+
+    let mut ops = Vec::new();
+    if ctx.view.snapshot.master.present().is_none() {
+        ops.extend(check_no_master(ctx, topology.record.epoch));
+    }
+    if let Some(lease) = ctx.lease_node() {
+        ops.push(Op::Check(Path::Lease, lease.version));
+    }
+    ops.push(Op::set_topology(next, topology.version));
+    ops.push(incident(ctx, cause, &lost, detail));
+
     let text = format!("lost the primary {lost}; publishing that there is no primary");
     Some(wait(cause, text).write(Purpose::Members, ops))
 }
@@ -148,63 +185,78 @@ pub(crate) fn paused(ctx: &Context<'_>) -> Option<Outcome> {
     if !policy::paused_lease(ctx) || policy::manual_promotion(ctx).is_some() {
         return None;
     }
+
     let role = if ctx.may_write() { Role::Primary } else { Role::Replica };
-    Some(with_vote_withdrawn(
-        ctx,
-        Outcome::wait(role, Reason::Paused, policy::paused(ctx)?),
-    ))
+    let outcome = Outcome::wait(role, Reason::Paused, policy::paused(ctx)?);
+    Some(with_vote_withdrawn(ctx, outcome))
 }
 
 /// Stays out of the election if the mode, cooldown, a pause or a fence bars us from leading and no other member leads.
 pub(crate) fn await_permission(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
-    let (counted, _) = quorum::current_votes(ctx)?;
-    let (reason, why) = match policy::manual_promotion(ctx) {
-        Some(request) if policy::paused_lease(ctx) && request.record.to != ctx.me() => {
-            let to = &request.record.to;
-            if counted.iter().any(|(_, lock)| lock.record.name == *to) {
-                return None;
-            }
-            // Stopping the IO thread would block the old primary's commits, and with them the fence.
-            (
-                Reason::Paused,
-                format!("waiting for {to} to fence the old primary before the election").into(),
-            )
-        }
-        Some(_) => return None,
-        None => policy::promotion_blocker(ctx, &local.epochs)?,
-    };
-    if quorum::leader(&counted).is_some_and(|(_, lock)| lock.record.name != ctx.me()) {
+    let (votes, _) = quorum::current_votes(ctx)?;
+    let another_leads = quorum::leader(&votes).is_some_and(|(_, lock)| lock.record.name != ctx.me());
+    if another_leads {
         return None;
     }
-    Some(with_vote_withdrawn(ctx, Outcome::wait(Role::Replica, reason, why)))
+
+    let outcome = match policy::manual_promotion(ctx) {
+        Some(request) => await_fence_by_target(ctx, &votes, &request.record.to)?,
+        None => {
+            let (reason, why) = policy::promotion_blocker(ctx, &local.epochs)?;
+            Outcome::wait(Role::Replica, reason, why)
+        }
+    };
+    Some(with_vote_withdrawn(ctx, outcome))
+}
+
+/// Waits while `to`, the target of a manual promotion, fences the holder of a paused lease. The target votes when it is
+/// done. Stopping our IO thread earlier would block the old primary's commits, and with them the fence.
+fn await_fence_by_target(ctx: &Context<'_>, votes: &[quorum::Lock<'_>], to: &str) -> Option<Outcome> {
+    let target_has_voted = votes.iter().any(|(_, lock)| lock.record.name == to);
+    if !policy::paused_lease(ctx) || to == ctx.me() || target_has_voted {
+        return None;
+    }
+
+    let text = format!("waiting for {to} to fence the old primary before the election");
+    Some(Outcome::wait(Role::Replica, Reason::Paused, text))
 }
 
 /// Keeps this server out of the election if it is not a member, is non-sync, unhealthy, diverged or untrusted.
 pub(super) fn abstain(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
-    let (reason, why) = if ctx.member().is_none() {
-        (Reason::NotMember, Message::new("this server is not a cluster member"))
-    } else if non_sync::is_local(ctx) && !non_sync::vote_is_wanted(ctx, ctx.me()) {
+    let (reason, why) = reason_to_abstain(ctx, local)?;
+    Some(with_vote_withdrawn(ctx, wait(reason, why.context("not voting"))))
+}
+
+/// Returns why this server must not vote, or `None` if it may.
+fn reason_to_abstain(ctx: &Context<'_>, local: &LocalState) -> Option<(Reason, Message)> {
+    if ctx.member().is_none() {
+        return Some((Reason::NotMember, Message::new("this server is not a cluster member")));
+    }
+    if non_sync::is_local(ctx) && !non_sync::vote_is_wanted(ctx, ctx.me()) {
         let cause = non_sync::cause(&ctx.view.snapshot, ctx.me());
-        (Reason::NeverPromoted, format!("this server {cause}").into())
-    } else if ctx.exited() {
-        (Reason::Unhealthy, restart::describe_exit(ctx))
-    } else if !ctx.healthy() {
+        return Some((Reason::NeverPromoted, format!("this server {cause}").into()));
+    }
+
+    if ctx.exited() {
+        return Some((Reason::Unhealthy, restart::describe_exit(ctx)));
+    }
+    if !ctx.healthy() {
         let why = why_unhealthy(ctx).context("the local MySQL server is unavailable");
-        (Reason::Unhealthy, why)
-    } else if let Some(target) = history::forced_target(ctx) {
+        return Some((Reason::Unhealthy, why));
+    }
+
+    // If an operator forces the promotion of a server with another GTID history, that server alone votes.
+    if let Some(target) = history::forced_target(ctx) {
         if target == ctx.me() {
             return None;
         }
-        (Reason::NotTrusted, format!("{target} has another GTID history").into())
-    } else if let Some(extra) = errant_transactions(ctx) {
-        (Reason::Diverged, describe_errant(&extra).into())
-    } else if let Some(why) = problems::cannot_vote(ctx, &local.eligibility) {
-        (Reason::NotTrusted, why)
-    } else {
-        return None;
-    };
+        return Some((Reason::NotTrusted, format!("{target} has another GTID history").into()));
+    }
 
-    Some(with_vote_withdrawn(ctx, wait(reason, why.context("not voting"))))
+    if let Some(errant) = errant_transactions(ctx) {
+        return Some((Reason::Diverged, describe_errant(&errant).into()));
+    }
+    problems::cannot_vote(ctx, &local.eligibility).map(|why| (Reason::NotTrusted, why))
 }
 
 fn why_unhealthy(ctx: &Context<'_>) -> Message {
@@ -218,45 +270,54 @@ fn why_unhealthy(ctx: &Context<'_>) -> Message {
 ///
 /// There may be no comparison with a primary, if the agent restarted or the server returned too late. The leader still
 /// must not fetch an earlier primary's unacknowledged commits. So everything is errant except the floor, the watermark,
-/// no-ops, GTIDs with the last writer's UUID, announced heartbeat copies, and what the last writer's other replicas
-/// also have. The last two cover copies that reached replicas before any watermark. A vote has passed this check, and
-/// still vouches for its GTIDs once the voter has changed its source to fetch.
+/// no-ops, GTIDs with the last writer's UUID, and what other members account for.
 fn errant_transactions(ctx: &Context<'_>) -> Option<GtidSet> {
     let compared = ctx.disqualifying_errant(&ctx.view.server.errant);
     if !compared.is_empty() {
         return Some(compared);
     }
-    let (topology, version) = ctx.topology().map(|topology| (&topology.record, topology.version))?;
-    let floor = &topology.durability.floor;
-    let writer = topology.members.get(ctx.last_writer()?)?;
+
     // Without a floor, the history from before adoption is unknown.
-    if floor.is_empty() {
+    let topology = ctx.topology()?;
+    if topology.record.durability.floor.is_empty() {
         return None;
     }
-    let known = topology::acknowledged(topology, ctx).union(&no_ops::known(ctx));
+
     let facts = ctx.facts()?;
-    let extra = ctx.not_from_writer(
-        &facts.received().subtract(&known),
-        &facts.server_uuid,
-        &writer.server_uuid,
-    );
-    let servers = ctx
-        .view
-        .snapshot
-        .agents
-        .values()
-        .filter_map(|agent| agent.record.server.as_ref());
-    let extra = servers.fold(extra, |extra, server| extra.subtract(&server.given));
-    let replicas = ctx
-        .others()
-        .filter(|agent| topology::replicates_from(agent, &writer.server_uuid));
-    let extra = replicas
-        .filter_map(|agent| agent.server.as_ref())
-        .fold(extra, |extra, server| extra.subtract(&server.received()));
-    let votes = ctx.view.snapshot.locks.values().map(|lock| &lock.record);
-    let votes = votes.filter(|vote| vote.topology_version == version && vote.name != ctx.me());
-    let extra = votes.fold(extra, |extra, vote| extra.subtract(&vote.received));
-    (!extra.is_empty()).then_some(extra)
+    let writer = topology.record.members.get(ctx.last_writer()?)?;
+    let known = topology::acknowledged(&topology.record, ctx).union(&no_ops::known(ctx));
+    let unknown = facts.received().subtract(&known);
+    let suspect = ctx.not_from_writer(&unknown, &facts.server_uuid, &writer.server_uuid);
+
+    let errant = unaccounted_for(ctx, suspect, &writer.server_uuid, topology.version);
+    (!errant.is_empty()).then_some(errant)
+}
+
+/// Returns the GTIDs of `suspect` that are not announced heartbeat copies, and that neither another replica of the last
+/// writer nor another current vote has.
+fn unaccounted_for(ctx: &Context<'_>, mut suspect: GtidSet, writer_uuid: &str, topology_version: i32) -> GtidSet {
+    // These two loops cover heartbeat copies that reached replicas before any watermark.
+    for agent in ctx.view.snapshot.agents.values() {
+        if let Some(server) = &agent.record.server {
+            suspect = suspect.subtract(&server.given);
+        }
+    }
+    for agent in ctx.others() {
+        if topology::replicates_from(agent, writer_uuid)
+            && let Some(server) = &agent.server
+        {
+            suspect = suspect.subtract(&server.received());
+        }
+    }
+
+    // A voter has passed this check. Its vote still shows that once it has changed its source to fetch.
+    for lock in ctx.view.snapshot.locks.values() {
+        let vote = &lock.record;
+        if vote.topology_version == topology_version && vote.name != ctx.me() {
+            suspect = suspect.subtract(&vote.received);
+        }
+    }
+    suspect
 }
 
 /// Adds the withdrawal of our vote, which is valid only while we keep the IO thread stopped.

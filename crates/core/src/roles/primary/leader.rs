@@ -1,4 +1,4 @@
-//! The role of a standby's leader: a primary that replicates from the source instead of accepting writes.
+//! The role of the standby leader: a primary that replicates from the source instead of accepting writes.
 
 use super::{steady, step_down};
 use crate::context::{Context, Term};
@@ -31,8 +31,11 @@ pub(super) fn step(
     if lead.outcome.exclusive {
         return lead;
     }
-    // A fence has ended any commit, and no old primary needs one.
-    (local.writable_incarnation, local.unfenced) = (None, None);
+
+    // A fence has ended any commit that was in flight here, and a standby has no old primary to fence.
+    local.writable_incarnation = None;
+    local.unfenced = None;
+
     let mut plan = Plan::new(ctx, lead);
     plan.add(Rule::WithdrawWinningVote, steady::withdraw_vote(ctx));
     plan.add(Rule::FollowSource, upstream::follow(ctx, link));
@@ -40,18 +43,9 @@ pub(super) fn step(
     plan.add(Rule::RemoveRetiredMember, sync_set::remove(ctx, sync));
     plan.add(Rule::RecordAccounts, eviction::record_accounts(ctx));
     steady::maintain_records(ctx, local, term, Some(sync), &mut plan);
-    if let Some(facts) = ctx.facts().filter(|_| ctx.healthy()) {
-        plan.mysql(disconnect_clients(ctx, local, link));
-        plan.mysql((!facts.persisted_read_only).then_some(MysqlAction::PersistReadOnly));
-        plan.mysql(plugins::load(
-            ctx,
-            &mut local.loading,
-            &local.eligibility.progress,
-            true,
-        ));
-        plan.mysql(upstream::reconcile(ctx, link));
-    }
-    // A retry must not hide the problem that it is for.
+    maintain_server(ctx, local, link, &mut plan);
+
+    // In the steady state, a rule that acts replaces the status. A retry must not hide the problem that way.
     if is_steady && report::problem(ctx, link).is_none() {
         plan.in_steady_state()
     } else {
@@ -59,6 +53,25 @@ pub(super) fn step(
     }
 }
 
+/// Adds the routine actions on the local server, if it is healthy.
+fn maintain_server(ctx: &Context<'_>, local: &mut LocalState, link: &Link, plan: &mut Plan<'_>) {
+    let Some(facts) = ctx.facts() else { return };
+    if !ctx.healthy() {
+        return;
+    }
+
+    plan.mysql(disconnect_clients(ctx, local, link));
+    if !facts.persisted_read_only {
+        plan.mysql(Some(MysqlAction::PersistReadOnly));
+    }
+
+    let lift_read_only = true;
+    let load_plugins = plugins::load(ctx, &mut local.loading, &local.eligibility.progress, lift_read_only);
+    plan.mysql(load_plugins);
+    plan.mysql(upstream::reconcile(ctx, link));
+}
+
+/// Returns the ruling of the first procedure that is under way, or `None` in the steady state.
 fn procedure(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>, link: &Link) -> Option<Ruling> {
     if let Some(ruling) = step_down::step(ctx, local, term) {
         return Some(ruling);
@@ -67,43 +80,41 @@ fn procedure(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>, link: &L
         let text = "this cluster is a standby now; fencing its former primary";
         return Some(step_down::fence(Reason::Standby, text).by(Rule::WritableWithoutLease));
     }
+
     try_rule!(Rule::Detach, history::detach_self(ctx, &mut local.history));
-    let text = "the GTID history was reset or edited; giving up the lead";
-    try_rule!(
-        Rule::Detach,
-        step_down::release(ctx, term, Reason::Diverged, text).filter(|_| ctx.is_detached())
-    );
-    if !local.switchover.is_disabling_writes() {
-        let takeover = activation::check(ctx, term, link);
-        try_rule!(
-            Rule::Activate,
-            takeover.map(|it| it.map_or_else(|wait| wait, |it| claim::as_standby(ctx, it)))
-        );
+    if ctx.is_detached() {
+        let text = "the GTID history was reset or edited; giving up the lead";
+        try_rule!(Rule::Detach, step_down::release(ctx, term, Reason::Diverged, text));
     }
+
+    if !local.switchover.is_disabling_writes()
+        && let Some(checked) = activation::check(ctx, term, link)
+    {
+        let outcome = match checked {
+            Ok(takeover) => claim::as_standby(ctx, takeover),
+            Err(wait) => wait,
+        };
+        return Some(outcome.by(Rule::Activate));
+    }
+
     let mut ruling = switchover::step(ctx, &mut local.switchover)?;
     ruling.outcome.exclusive = local.switchover.is_disabling_writes();
     Some(ruling)
 }
 
+/// Describes a standby leader that has no procedure under way. Errant transactions are also recorded as an incident.
 fn status(ctx: &Context<'_>, local: &mut LocalState, link: &Link) -> Outcome {
     let Some(problem) = report::problem(ctx, link) else {
-        return Outcome::wait(
-            Role::Replica,
-            Reason::Standby,
-            format!("leader of the standby of {}", link.remote),
-        );
+        let text = format!("leader of the standby of {}", link.remote);
+        return Outcome::wait(Role::Replica, Reason::Standby, text);
     };
     if ctx.view.server.errant.is_empty() {
         return Outcome::wait(Role::Replica, Reason::ReplicationBroken, problem);
     }
+
     let outcome = Outcome::wait(Role::Replica, Reason::Diverged, problem.clone());
-    errant::report_once(
-        ctx,
-        &mut local.diverged,
-        errant::examined(ctx).is_some(),
-        outcome,
-        problem,
-    )
+    let is_examined = errant::examined(ctx).is_some();
+    errant::report_once(ctx, &mut local.diverged, is_examined, outcome, problem)
 }
 
 /// Disconnects the clients after a site switchover, once they can find the new primary.
@@ -113,5 +124,7 @@ fn disconnect_clients(ctx: &Context<'_>, local: &mut LocalState, link: &Link) ->
         local.switchover.demoted_at = None;
         return None;
     }
-    upstream::source(ctx, link).map(|_| MysqlAction::DisconnectClients)
+
+    let is_source_known = upstream::source(ctx, link).is_some();
+    is_source_known.then_some(MysqlAction::DisconnectClients)
 }

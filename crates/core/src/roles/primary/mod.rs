@@ -9,7 +9,7 @@ mod step_down;
 mod writes;
 
 use crate::context::{Context, Term};
-use crate::decision::Ruling;
+use crate::decision::{Ruling, try_rule};
 use crate::durability::eviction::{self, Evictions};
 use crate::durability::state::SyncState;
 use crate::durability::unmanaged::{self, Tracker};
@@ -26,7 +26,7 @@ use crate::switchover;
 pub(crate) struct Primary {
     sync: SyncState,
     evictions: Evictions,
-    /// Steps after every decision, whichever rule made it.
+    /// The commit delay. The controller updates it after every decision, whichever rule made it.
     pub(crate) flow_control: FlowControl,
 }
 
@@ -47,17 +47,8 @@ impl Primary {
         if let Some(link) = ctx.standby() {
             return leader::step(ctx, &mut self.sync, local, term, link);
         }
-        let detach = |local: &mut LocalState, sync| history::on_primary(ctx, &mut local.history, sync);
-        let procedure = step_down::step(ctx, local, term)
-            .or_else(|| Some(detach(local, &mut self.sync)?.by(Rule::Detach)))
-            .or_else(|| {
-                let mut ruling = switchover::step(ctx, &mut local.switchover)?;
-                ruling.outcome.exclusive = switchover::is_exclusive(ctx, &local.switchover);
-                Some(ruling)
-            })
-            .or_else(|| Some(read_only::republish(ctx, term.topology)?.by(Rule::Republish)))
-            .or_else(|| Some(read_only::handle(ctx, local, term)?.by(Rule::PrimaryReadOnly)));
-        match procedure {
+
+        match self.procedure(ctx, local, term) {
             Some(ruling) if ruling.outcome.exclusive => ruling,
             Some(ruling) => self.upkeep(ctx, local, term, ruling).beside_procedure(),
             None => {
@@ -67,13 +58,35 @@ impl Primary {
         }
     }
 
+    /// Returns the ruling of the first procedure that is under way, or `None` in the steady state.
+    fn procedure(&mut self, ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) -> Option<Ruling> {
+        if let Some(ruling) = step_down::step(ctx, local, term) {
+            return Some(ruling);
+        }
+        try_rule!(
+            Rule::Detach,
+            history::on_primary(ctx, &mut local.history, &mut self.sync)
+        );
+
+        if let Some(mut ruling) = switchover::step(ctx, &mut local.switchover) {
+            ruling.outcome.exclusive = switchover::is_exclusive(ctx, &local.switchover);
+            return Some(ruling);
+        }
+
+        try_rule!(Rule::Republish, read_only::republish(ctx, term.topology));
+        try_rule!(Rule::PrimaryReadOnly, read_only::handle(ctx, local, term));
+        None
+    }
+
     /// Runs every rule of the upkeep. Each checks for itself what it needs, such as a writable server.
     fn upkeep<'a>(&mut self, ctx: &'a Context<'a>, local: &mut LocalState, term: Term<'_>, lead: Ruling) -> Plan<'a> {
         let mut plan = Plan::new(ctx, lead);
         plan.add(Rule::WithdrawWinningVote, steady::withdraw_vote(ctx));
+
         semi_sync::count_acks(ctx, &mut self.sync, &mut local.missed_acks);
         self.keep_commits_durable(ctx, &mut local.unmanaged, &mut plan);
         self.maintain_sync_set(ctx, &mut plan);
+
         steady::maintain_records(ctx, local, term, Some(&self.sync), &mut plan);
         steady::maintain_server(ctx, local, term.topology, &mut plan);
         old_primary::retry_fence(ctx, local, &mut plan);
@@ -92,16 +105,18 @@ impl Primary {
         plan.add(Rule::WriteMarker, semi_sync::write_marker(ctx, sync));
         plan.add(Rule::EnforceSemiSync, semi_sync::enforce(ctx, tracker));
         plan.add(Rule::RestoreSemiSync, semi_sync::restore(ctx, sync, tracker));
+
         plan.report(semi_sync::describe(ctx));
         plan.report(settings::describe(ctx));
     }
 
-    /// Removes the members that no longer acknowledge from the sync set, and records what elections need about the rest.
+    /// Removes members that no longer acknowledge from the sync set, and records what elections need about the rest.
     fn maintain_sync_set(&mut self, ctx: &Context<'_>, plan: &mut Plan<'_>) {
         let Self { sync, evictions, .. } = self;
         plan.add(Rule::RetireMember, sync_set::retire(ctx, sync));
         plan.add(Rule::RemoveRetiredMember, sync_set::remove(ctx, sync));
         plan.add(Rule::RecordIncarnation, sync_set::record_incarnation(ctx, sync));
+
         plan.add(Rule::RecordAccounts, eviction::record_accounts(ctx));
         plan.add(Rule::Evict, eviction::evict(ctx, evictions));
         plan.add(Rule::RecoverEvictions, eviction::recover_locks(ctx, evictions));
@@ -114,6 +129,7 @@ pub(crate) fn beside_promotion(ctx: &Context<'_>, local: &mut LocalState, term: 
     if ruling.outcome.urgent {
         return ruling;
     }
+
     let mut plan = Plan::new(ctx, ruling);
     plan.add(Rule::WithdrawWinningVote, steady::withdraw_vote(ctx));
     steady::maintain_records(ctx, local, term, None, &mut plan);

@@ -18,17 +18,20 @@ const FENCE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns the old primary, until its agent or a fence confirms it read-only.
 pub(super) fn unfenced<'a>(ctx: &Context<'a>, local: &LocalState) -> Option<(&'a String, &'a Member)> {
-    let name = local.unfenced.as_ref().filter(|name| *name != ctx.me())?;
+    let name = local.unfenced.as_ref()?;
     let confirmed_by_agent = ctx.server_of(name).is_some_and(|server| !server.writable);
-    let member = ctx.topology()?.record.members.get_key_value(name)?;
-    // Its agent could undo a fence from before our promotion ended.
+    if name == ctx.me() || confirmed_by_agent {
+        return None;
+    }
+
+    // The old primary's agent could undo a fence from before our promotion ended, so only a later one counts.
     let promoted_at = ctx.actions().writes_enabled_at.unwrap_or(Moment(0));
-    let is_fenced = ctx
-        .attempts(MysqlKind::FenceRemote)
-        .since(promoted_at)
-        .succeeded_at()
-        .is_some();
-    (!confirmed_by_agent && !is_fenced).then_some(member)
+    let later_fences = ctx.attempts(MysqlKind::FenceRemote).since(promoted_at);
+    if later_fences.succeeded_at().is_some() {
+        return None;
+    }
+
+    ctx.topology()?.record.members.get_key_value(name)
 }
 
 /// Repeats the remote fence of an old primary that may still be writable, and reports that.
@@ -43,6 +46,8 @@ pub(super) fn retry_fence(ctx: &Context<'_>, local: &mut LocalState, plan: &mut 
     let hint = "no action is needed if that host is powered off";
     plan.report(Some(Message::new(text).with_hint(hint)));
 
-    let is_due = ctx.attempts(MysqlKind::FenceRemote).is_due(retry::REMOTE_FENCE);
-    plan.mysql(is_due.then(|| MysqlAction::fence_remote(member, FENCE_TIMEOUT, false)));
+    if ctx.attempts(MysqlKind::FenceRemote).is_due(retry::REMOTE_FENCE) {
+        let acknowledged = false;
+        plan.mysql(Some(MysqlAction::fence_remote(member, FENCE_TIMEOUT, acknowledged)));
+    }
 }

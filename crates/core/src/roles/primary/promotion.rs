@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::writes::{self, OldLease, OldPrimaryFenced};
 use super::{steady, step_down};
 use crate::context::{Context, Term};
-use crate::decision::{Outcome, Ruling, require, try_rule};
+use crate::decision::{Outcome, Ruling, require};
 use crate::eligibility::candidates;
 use crate::local_state::LocalState;
 use crate::message::{incident, plural};
@@ -39,8 +39,9 @@ enum Phase {
 
 impl Phase {
     fn since(self) -> Moment {
-        let (Self::AwaitingOldLease { since } | Self::EnablingWrites { since } | Self::Publishing { since }) = self;
-        since
+        match self {
+            Self::AwaitingOldLease { since } | Self::EnablingWrites { since } | Self::Publishing { since } => since,
+        }
     }
 }
 
@@ -71,6 +72,14 @@ impl Promotion {
         let from = election
             .and_then(|election| election.from.as_deref())
             .or(topology.last_writer.as_deref());
+
+        // The newest heartbeat in restored data is as old as the restore's target, so it does not date the outage.
+        let heartbeat = if topology.reason == Reason::Restored {
+            None
+        } else {
+            newest_heartbeat(ctx)
+        };
+
         Self {
             epoch: topology.epoch,
             cause: topology.reason,
@@ -79,12 +88,7 @@ impl Promotion {
             old_lease: OldLease::new(ctx, term, from, claim),
             received: claim.map(|claim| claim.received.clone()).unwrap_or_default(),
             expected: claim.map_or(&topology.lost, |claim| &claim.expected).clone(),
-            // Restored data has the heartbeat of its target.
-            heartbeat: if topology.reason == Reason::Restored {
-                None
-            } else {
-                newest_heartbeat(ctx)
-            },
+            heartbeat,
             durations: election.map(|election| election.durations(ctx.now)).unwrap_or_default(),
         }
     }
@@ -108,46 +112,64 @@ impl Promotion {
         if let Some(ruling) = step_down::step(ctx, local, term) {
             return ruling;
         }
+
         let fenced = require!(Rule::AwaitOldLease, self.old_lease.wait_for_end(ctx, local, term));
         if ctx.standby().is_some() {
             self.heartbeat = None;
             return lead_standby(ctx, local, &fenced).by(Rule::Publish);
         }
+
         // The wait for a standby does not use up the time for enabling writes.
-        if let (Phase::EnablingWrites { since }, Err(_)) = (&mut self.phase, local.witness.check(ctx)) {
+        if let Phase::EnablingWrites { since } = &mut self.phase
+            && local.witness.check(ctx).is_err()
+        {
             *since = ctx.now;
         }
-        let is_read_only = ctx.healthy() && !ctx.accepts_writes();
+
         // Require a lease. Under the failsafe alone, other members would keep clearing what we publish.
-        let is_writable = ctx.accepts_writes() && ctx.leased();
-        loop {
-            self.phase = match self.phase {
-                Phase::AwaitingOldLease { since } if is_read_only => {
-                    self.durations.waited = in_ms(ctx.now.since(since));
-                    Phase::EnablingWrites { since: ctx.now }
-                }
-                Phase::EnablingWrites { since } if is_read_only => {
-                    // A switchover target may have claimed with an older probe. Use the one taken after it caught up.
-                    self.heartbeat = newest_heartbeat(ctx);
-                    try_rule!(Rule::EnableWrites, enable_writes(ctx, local, &fenced, since));
-                    break;
-                }
-                // A restarted agent may find the server writable already.
-                Phase::AwaitingOldLease { since } | Phase::EnablingWrites { since } if is_writable => {
-                    self.durations.promoted = in_ms(ctx.now.since(since));
-                    Phase::Publishing { since: ctx.now }
-                }
-                Phase::Publishing { .. } if is_writable => return publish(ctx, local, &fenced).by(Rule::Publish),
-                // A late fence has overtaken the publication.
-                Phase::Publishing { since } if is_read_only => {
-                    try_rule!(Rule::EnableWrites, enable_writes(ctx, local, &fenced, since));
-                    break;
-                }
-                // The server does not answer, or the lease is overdue.
-                _ => break,
-            };
+        if ctx.accepts_writes() && ctx.leased() {
+            self.enter_publishing(ctx.now);
+            return publish(ctx, local, &fenced).by(Rule::Publish);
         }
+
+        let is_read_only = ctx.healthy() && !ctx.accepts_writes();
+        if is_read_only {
+            self.enter_enabling_writes(ctx);
+            if let Some(outcome) = enable_writes(ctx, local, &fenced, self.phase.since()) {
+                return outcome.by(Rule::EnableWrites);
+            }
+        }
+
+        // The server does not answer, or the lease is overdue.
         steady::status(ctx, local, term.topology).by(Rule::SteadyPrimary)
+    }
+
+    /// Updates the phase for a server that is read-only, after the wait for the old lease.
+    fn enter_enabling_writes(&mut self, ctx: &Context<'_>) {
+        match self.phase {
+            Phase::AwaitingOldLease { since } => {
+                self.durations.waited = in_ms(ctx.now.since(since));
+                self.phase = Phase::EnablingWrites { since: ctx.now };
+            }
+            Phase::EnablingWrites { .. } => {}
+            // A late fence has overtaken the publication. Writes are enabled again within this phase.
+            Phase::Publishing { .. } => return,
+        }
+
+        // A switchover target may have claimed with an older probe. Use the one taken after it caught up.
+        self.heartbeat = newest_heartbeat(ctx);
+    }
+
+    /// Updates the phase for a server that is writable.
+    fn enter_publishing(&mut self, now: Moment) {
+        match self.phase {
+            // A restarted agent may find the server writable already, and then skips `EnablingWrites`.
+            Phase::AwaitingOldLease { since } | Phase::EnablingWrites { since } => {
+                self.durations.promoted = in_ms(now.since(since));
+                self.phase = Phase::Publishing { since: now };
+            }
+            Phase::Publishing { .. } => {}
+        }
     }
 }
 
@@ -158,45 +180,50 @@ pub(crate) fn is_needed(ctx: &Context<'_>, topology: &Topology) -> bool {
 
 /// Returns when the newest applied heartbeat was written. `None` if that is unknown or predates this host's boot.
 fn newest_heartbeat(ctx: &Context<'_>) -> Option<Moment> {
-    let (age, read_at) = ctx.facts()?.heartbeat_age.zip(ctx.facts_at())?;
-    (read_at.since(Moment(0)) > age).then(|| read_at - age)
+    let age = ctx.facts()?.heartbeat_age?;
+    let read_at = ctx.facts_at()?;
+    let time_since_boot = read_at.since(Moment(0));
+    if age >= time_since_boot {
+        return None;
+    }
+
+    Some(read_at - age)
 }
 
 /// Enables writes after `writes_enabled` is recorded in the lease. The statement carries the lease's deadline.
+/// If the attempts that began at `since` keep failing, the role is given up to another candidate.
 fn enable_writes(
     ctx: &Context<'_>,
     local: &mut LocalState,
     fenced: &OldPrimaryFenced<'_>,
     since: Moment,
 ) -> Option<Outcome> {
-    let (now, topology) = (ctx.now, fenced.term().topology);
-    let side = match local.witness.check(ctx) {
-        Ok(side) => side,
+    let topology = fenced.term().topology;
+    let active_side = match local.witness.check(ctx) {
+        Ok(active_side) => active_side,
         Err(wait) => return Some(wait),
     };
-    let failed = ctx.attempts(MysqlKind::EnableWrites).since(since).failure();
-    let text = match failed {
-        Some(failure) if now >= since + ENABLE_WRITES_TIMEOUT => {
-            if candidates::other_eligible(ctx, &topology.record).is_some() {
-                local.eligibility.write_enable_failure = Some((now, failure.why.clone()));
-                return give_up(ctx, topology, &failure.why);
-            }
-            failure
-                .why
-                .clone()
-                .context("cannot enable writes, and no other candidate can take over")
-        }
-        Some(failure) => failure.why.clone().context("enabling writes; the last attempt failed"),
+
+    let failure = ctx.attempts(MysqlKind::EnableWrites).since(since).failure();
+    let has_timed_out = ctx.now >= since + ENABLE_WRITES_TIMEOUT;
+    if let Some(failure) = failure
+        && has_timed_out
+        && candidates::other_eligible(ctx, &topology.record).is_some()
+    {
+        local.eligibility.write_enable_failure = Some((ctx.now, failure.why.clone()));
+        return give_up(ctx, topology, &failure.why);
+    }
+
+    let text = match failure.map(|failure| failure.why.clone()) {
+        Some(why) if has_timed_out => why.context("cannot enable writes, and no other candidate can take over"),
+        Some(why) => why.context("enabling writes; the last attempt failed"),
         None => Message::new("enabling writes"),
     };
-    let outcome = writes::enable(
-        ctx,
-        local,
-        fenced,
-        side,
-        Outcome::wait(Role::Replica, Reason::EnablingWrites, text).urgent(),
-    );
-    if !outcome.actions.is_empty() {
+    let waiting = Outcome::wait(Role::Replica, Reason::EnablingWrites, text).urgent();
+    let outcome = writes::enable(ctx, local, fenced, active_side, waiting);
+
+    let sends_statement = !outcome.actions.is_empty();
+    if sends_statement {
         // Record it first. Otherwise a restarted agent could vote while this server still has commits in flight.
         local.writable_incarnation = ctx.facts().map(|facts| facts.incarnation.clone());
     }
@@ -206,52 +233,49 @@ fn enable_writes(
 /// Yields the role because writes cannot be enabled. Our statement may still be in flight, so the lease is left to
 /// expire. The statement's deadline passes before it does (`docs/internals/hazards.md#2-early-release`).
 fn give_up(ctx: &Context<'_>, topology: &Versioned<Topology>, why: &Message) -> Option<Outcome> {
+    let proven_read_only = false;
+    let ops = release_ops(ctx, topology, Reason::CannotEnableWrites, proven_read_only)?;
+
     let text = why.clone().context("cannot enable writes, giving up the primary role");
-    let ops = release_ops(ctx, topology, Reason::CannotEnableWrites, false)?;
-    Some(
-        Outcome::wait(Role::Replica, Reason::CannotEnableWrites, text)
-            .write(Purpose::Release, ops)
-            .urgent(),
-    )
+    let outcome = Outcome::wait(Role::Replica, Reason::CannotEnableWrites, text);
+    Some(outcome.write(Purpose::Release, ops).urgent())
 }
 
-/// Publishes this server as a standby's leader, once its lease is in the state that a primary's has.
+/// Publishes this server as the standby leader. The server stays read-only, but its lease must first record
+/// `writes_enabled`, as a primary's does.
 fn lead_standby(ctx: &Context<'_>, local: &mut LocalState, fenced: &OldPrimaryFenced<'_>) -> Outcome {
-    let outcome = Outcome::wait(Role::Replica, Reason::Standby, "becoming the leader of the standby").urgent();
-    let is_ready = ctx.leased() && ctx.healthy();
-    let outcome = if is_ready {
-        outcome.write(Purpose::Publish, publication(ctx, local, fenced))
-    } else {
-        outcome
-    };
-    Outcome {
-        enables_writes: true,
-        ..outcome
+    let mut outcome = Outcome::wait(Role::Replica, Reason::Standby, "becoming the leader of the standby").urgent();
+    outcome.enables_writes = true;
+    if !ctx.leased() || !ctx.healthy() {
+        return outcome;
     }
+
+    outcome.write(Purpose::Publish, publication(ctx, local, fenced))
 }
 
 /// Publishes this server as the primary once it is writable.
 fn publish(ctx: &Context<'_>, local: &mut LocalState, fenced: &OldPrimaryFenced<'_>) -> Outcome {
     local.writable_incarnation = ctx.facts().map(|facts| facts.incarnation.clone());
-    let (text, ops) = (
-        "writes are enabled; publishing the new primary",
-        publication(ctx, local, fenced),
-    );
+
+    let ops = publication(ctx, local, fenced);
+    let text = "writes are enabled; publishing the new primary";
     Outcome::wait(Role::Primary, Reason::EnablingWrites, text)
         .write(Purpose::Publish, ops)
         .urgent()
 }
 
+/// Returns the transaction that names this server in `topology`, ends the switchover request and removes our votes.
+/// Also cancels the disconnection of clients that an earlier demotion may have left pending.
 fn publication(ctx: &Context<'_>, local: &mut LocalState, fenced: &OldPrimaryFenced<'_>) -> Vec<Op> {
-    let topology = fenced.term().topology;
     local.switchover.demoted_at = None;
+
+    let topology = fenced.term().topology;
     let next = topology::published(&topology.record, ctx);
     let mut ops = vec![Op::set_topology(next, topology.version)];
     ops.extend(finished_request(ctx));
-    ops.extend(
-        ctx.own_locks()
-            .map(|(sequence, lock)| Op::Delete(Path::Lock(sequence), lock.version)),
-    );
+    for (sequence, lock) in ctx.own_locks() {
+        ops.push(Op::Delete(Path::Lock(sequence), lock.version));
+    }
     ops
 }
 
@@ -261,24 +285,20 @@ fn finished_request(ctx: &Context<'_>) -> Option<Op> {
     if request.record.progress != Progress::Released {
         return None;
     }
-    let progress = if request.record.to == ctx.me() || request.record.site {
-        Progress::Done
+
+    let mut record = request.record.clone();
+    if record.to == ctx.me() || record.site {
+        record.progress = Progress::Done;
+        record.detail = Message::default();
     } else {
-        Progress::Undone
-    };
-    let detail = match progress {
-        Progress::Undone => format!(
+        record.progress = Progress::Undone;
+        record.detail = format!(
             "{} did not take over in time; {} is now the primary",
-            request.record.to,
+            record.to,
             ctx.me()
-        ),
-        _ => String::new(),
-    };
-    let record = SwitchoverRequest {
-        progress,
-        detail: detail.into(),
-        ..request.record.clone()
-    };
+        )
+        .into();
+    }
     Some(Op::Set(Path::Switchover, Record::Switchover(record), request.version))
 }
 
@@ -291,65 +311,74 @@ pub(crate) fn record_history(
     if !writes::is_published(ctx, &topology.record) || promotion.epoch != topology.record.epoch {
         return None;
     }
-    let writes_stopped_ms = promotion
-        .heartbeat
-        .map(|heartbeat| in_ms(promotion.phase.since().since(heartbeat)));
-    let executed = ctx.facts()?.executed.clone();
-    let request = executed_request(ctx, promotion.epoch);
-    let has_taken_over = promotion.cause == Reason::SiteSwitchover || request.is_some_and(|request| request.site);
-    let former_source = ctx.link().filter(|_| has_taken_over);
-    let record = HistoryRecord {
-        epoch: promotion.epoch,
-        at: ctx.view.wall.clone(),
-        cause: promotion.cause,
-        from: former_source
-            .map(|link| link.remote.to_string())
-            .or(promotion.from.clone()),
-        to: ctx.me().to_owned(),
-        phases: Phases {
-            published: in_ms(ctx.now.since(promotion.phase.since())),
-            ..promotion.durations
-        },
-        received: promotion.received.clone(),
-        lost: promotion.expected.subtract(&executed),
-        executed,
-        writes_stopped_ms,
-        asked_by: request.map(|request| request.by.clone()),
-        drain: request.and_then(|request| request.drain),
-    };
+
+    let record = history_record(ctx, promotion, &ctx.facts()?.executed);
+    let loss_incident = loss_incident(ctx, &record);
     let text = format!(
         "became {} of epoch {} in {:.0} ms",
         topology.record.title(),
         record.epoch,
         record.phases.total()
     );
-    let lost = (!record.lost.is_empty() && record.cause != Reason::Restored).then(|| {
-        let old = record.from.as_deref().unwrap_or("the old primary");
-        let detail = format!(
-            "epoch {} lacks {} that {old} had executed: {}; any executed after its last lease renewal will be \
-             reported when it returns",
-            record.epoch,
-            plural(record.lost.count(), "transaction"),
-            record.lost
-        );
-        incident(ctx, Reason::TransactionsLost, old, detail)
-    });
-    let ops = vec![Op::Create(
-        Path::History(record.epoch),
-        Record::History(Box::new(record)),
-    )];
-    let outcome = Outcome::wait(Role::Primary, Reason::Primary, text)
-        .write(Purpose::History, ops)
-        .urgent();
-    Some(match lost {
-        Some(incident_op) => outcome.write(Purpose::Incident, vec![incident_op]),
-        None => outcome,
-    })
+
+    let create = Op::Create(Path::History(record.epoch), Record::History(Box::new(record)));
+    let mut outcome = Outcome::wait(Role::Primary, Reason::Primary, text).write(Purpose::History, vec![create]);
+    if let Some(incident) = loss_incident {
+        outcome = outcome.write(Purpose::Incident, vec![incident]);
+    }
+    Some(outcome.urgent())
+}
+
+/// Describes a completed promotion. `executed` is the new primary's executed set.
+fn history_record(ctx: &Context<'_>, promotion: &Promotion, executed: &GtidSet) -> HistoryRecord {
+    let request = executed_request(ctx, promotion.epoch);
+    let replaces_other_site = promotion.cause == Reason::SiteSwitchover || request.is_some_and(|request| request.site);
+    let from = match ctx.link() {
+        Some(link) if replaces_other_site => Some(link.remote.to_string()),
+        _ => promotion.from.clone(),
+    };
+
+    let writable_at = promotion.phase.since();
+    HistoryRecord {
+        epoch: promotion.epoch,
+        at: ctx.view.wall.clone(),
+        cause: promotion.cause,
+        from,
+        to: ctx.me().to_owned(),
+        phases: Phases {
+            published: in_ms(ctx.now.since(writable_at)),
+            ..promotion.durations
+        },
+        received: promotion.received.clone(),
+        lost: promotion.expected.subtract(executed),
+        executed: executed.clone(),
+        writes_stopped_ms: promotion.heartbeat.map(|heartbeat| in_ms(writable_at.since(heartbeat))),
+        asked_by: request.map(|request| request.by.clone()),
+        drain: request.and_then(|request| request.drain),
+    }
+}
+
+/// Returns the incident that reports lost transactions. `None` if there are none, or if a restore has discarded them.
+fn loss_incident(ctx: &Context<'_>, record: &HistoryRecord) -> Option<Op> {
+    if record.lost.is_empty() || record.cause == Reason::Restored {
+        return None;
+    }
+
+    let old = record.from.as_deref().unwrap_or("the old primary");
+    let detail = format!(
+        "epoch {} lacks {} that {old} had executed: {}; any executed after its last lease renewal will be \
+         reported when it returns",
+        record.epoch,
+        plural(record.lost.count(), "transaction"),
+        record.lost
+    );
+    Some(incident(ctx, Reason::TransactionsLost, old, detail))
 }
 
 /// Returns the request for the promotion that began this epoch.
 fn executed_request<'a>(ctx: &Context<'a>, epoch: u64) -> Option<&'a SwitchoverRequest> {
     let request = ctx.view.snapshot.switchover.record()?;
     let executed = matches!(request.progress, Progress::Released | Progress::Done);
-    (executed && (request.to == ctx.me() || request.site) && request.epoch + 1 == epoch).then_some(request)
+    let is_for_us = request.to == ctx.me() || request.site;
+    (executed && is_for_us && request.epoch + 1 == epoch).then_some(request)
 }

@@ -7,6 +7,7 @@ use crate::decision::Outcome;
 use crate::eligibility::policy;
 use crate::local_state::LocalState;
 use crate::model::action::{Op, Purpose};
+use crate::model::facts::ServerFacts;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{MemberState, Role, Topology};
@@ -24,49 +25,77 @@ pub(super) fn handle(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> O
     if local.switchover.is_disabling_writes() {
         return None;
     }
+
     if writes::is_manually_read_only(&topology.record)
-        && let Some(request) = policy::manual_promotion(ctx).filter(|request| request.record.to != ctx.me())
+        && let Some(request) = policy::manual_promotion(ctx)
+        && request.record.to != ctx.me()
     {
         return release_for_promotion(ctx, term, &request.record.to);
     }
-    let server = &ctx.view.server;
-    let restarted = local.has_restarted(ctx);
-    // The fence from [`release_for_promotion`] must not undo the operator's setting. The promotion request may expire
+
+    if was_set_by_operator(ctx, local, facts, &topology.record) {
+        return Some(stay_read_only(ctx, local, topology));
+    }
+    enable_writes_again(ctx, local, term)
+}
+
+/// Returns whether an operator has made the server read-only, rather than a restart, a fence or a switchover.
+fn was_set_by_operator(ctx: &Context<'_>, local: &LocalState, facts: &ServerFacts, topology: &Topology) -> bool {
+    if local.has_restarted(ctx) {
+        return false;
+    }
+
+    // The fence from `release_for_promotion` must not undo the operator's setting. The promotion request may expire
     // before the lease is released.
-    let fenced_for_promotion = server.fence.completed().or(server.fence.begun_for()) == Some(Reason::ManualReadOnly);
-    // `draining` is recorded before a switchover disables writes. It may be the only trace if the agent then died.
-    let for_switchover = topology.record.draining;
+    let fence = &ctx.view.server.fence;
+    let fence_reason = fence.completed().or(fence.begun_for());
+    if fence_reason == Some(Reason::ManualReadOnly) {
+        return true;
+    }
+
     // Neither an obsolete local fence nor a late remote one may leave the primary read-only for good. A local fence is
     // recorded before it starts. A remote one sets `offline_mode` in the same request as read-only.
-    let fenced_by_agent = server.fence.is_active() || facts.offline_mode || for_switchover;
-    if !restarted && (fenced_for_promotion || !fenced_by_agent) {
-        let text = match local.witness.check(ctx) {
-            Ok(_) => Message::new("the primary was manually set read-only, so no server is writable")
-                .with_hint("SET GLOBAL super_read_only=OFF, read_only=OFF"),
-            // That hint could make a second writer.
-            Err(wait) => wait.detail,
-        };
-        let outcome = Outcome::wait(Role::Primary, Reason::ManualReadOnly, text);
-        if !writes::is_published(ctx, &topology.record) {
-            return Some(outcome);
-        }
-        let mut next = topology::without_primary(&topology.record, ctx, Reason::ManualReadOnly);
-        if let Some(member) = next.members.get_mut(ctx.me()) {
-            member.state = MemberState::Read;
-        }
-        return Some(outcome.write(Purpose::Members, vec![Op::set_topology(next, topology.version)]));
+    let was_fenced = fence.is_active() || facts.offline_mode;
+
+    // `draining` is recorded before a switchover disables writes. It may be the only trace if the agent then died.
+    !was_fenced && !topology.draining
+}
+
+/// Reports the operator's setting, and publishes that this server is readable and that there is no primary.
+fn stay_read_only(ctx: &Context<'_>, local: &LocalState, topology: &Versioned<Topology>) -> Outcome {
+    let text = match local.witness.check(ctx) {
+        Ok(_) => Message::new("the primary was manually set read-only, so no server is writable")
+            .with_hint("SET GLOBAL super_read_only=OFF, read_only=OFF"),
+        // The standby may have taken over, so following that hint could make a second writer.
+        Err(wait) => wait.detail,
+    };
+    let outcome = Outcome::wait(Role::Primary, Reason::ManualReadOnly, text);
+    if !writes::is_published(ctx, &topology.record) {
+        return outcome;
     }
+
+    let mut next = topology::without_primary(&topology.record, ctx, Reason::ManualReadOnly);
+    if let Some(member) = next.members.get_mut(ctx.me()) {
+        member.state = MemberState::Read;
+    }
+    outcome.write(Purpose::Members, vec![Op::set_topology(next, topology.version)])
+}
+
+/// Enables writes, unless the standby may have taken over. Returns `None` if this term's promotion is not over.
+fn enable_writes_again(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> Option<Outcome> {
+    let fenced = OldPrimaryFenced::by_publication(ctx, term)?;
+    let active_side = match local.witness.check(ctx) {
+        Ok(active_side) => active_side,
+        Err(wait) => {
+            // The wait has no limit, so `topology` must not name a primary meanwhile.
+            let next = topology::without_primary(&term.topology.record, ctx, wait.reason);
+            return Some(wait.write(Purpose::Members, vec![Op::set_topology(next, term.topology.version)]));
+        }
+    };
+
     let text = "the primary is read-only but still holds the lease; enabling writes";
     let outcome = Outcome::wait(Role::Primary, Reason::EnablingWrites, text).urgent();
-    let fenced = OldPrimaryFenced::by_publication(ctx, term)?;
-    Some(match local.witness.check(ctx) {
-        Ok(side) => writes::enable(ctx, local, &fenced, side, outcome),
-        // The wait has no limit, so `topology` must not name a primary meanwhile.
-        Err(wait) => {
-            let next = topology::without_primary(&topology.record, ctx, wait.reason);
-            wait.write(Purpose::Members, vec![Op::set_topology(next, topology.version)])
-        }
-    })
+    Some(writes::enable(ctx, local, &fenced, active_side, outcome))
 }
 
 /// Gives up the role of a manually read-only primary when an operator promotes another member. An election follows. Our
@@ -76,6 +105,7 @@ fn release_for_promotion(ctx: &Context<'_>, term: Term<'_>, to: &str) -> Option<
         let text = format!("manually set read-only; fencing this server so that {to} can be promoted");
         return Some(step_down::fence(Reason::ManualReadOnly, text));
     }
+
     let text = format!("manually set read-only; releasing the lease so that {to} can be promoted");
     step_down::release(ctx, term, Reason::ManualReadOnly, text)
 }
@@ -85,9 +115,11 @@ pub(super) fn republish(ctx: &Context<'_>, topology: &Versioned<Topology>) -> Op
     if !writes::is_manually_read_only(&topology.record) || !ctx.accepts_writes() || !ctx.leased() {
         return None;
     }
+
     let mut next = topology::published(&topology.record, ctx);
     next.reason = Reason::Primary;
     let ops = vec![Op::set_topology(next, topology.version)];
+
     let text = "writes are enabled again; publishing this server as primary";
     Some(
         Outcome::wait(Role::Primary, Reason::EnablingWrites, text)

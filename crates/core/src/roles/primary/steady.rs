@@ -24,6 +24,10 @@ use crate::quorum;
 use crate::records::topology;
 use crate::standby::{sides, trust};
 
+/// How long after enabling writes a leftover channel is kept. Deleting and syncing its files would delay the first
+/// acknowledgement, and enabling the events holds the backup lock.
+const KEEP_CHANNEL_FOR: Duration = Duration::from_secs(2);
+
 /// Removes our votes from the election that we won.
 pub(super) fn withdraw_vote(ctx: &Context<'_>) -> Option<Outcome> {
     let ops = quorum::withdraw_ops(ctx)?;
@@ -33,6 +37,26 @@ pub(super) fn withdraw_vote(ctx: &Context<'_>) -> Option<Outcome> {
 
 /// Describes a primary that has no procedure under way.
 pub(super) fn status(ctx: &Context<'_>, local: &LocalState, topology: &Versioned<Topology>) -> Outcome {
+    if let Some(history_problem) = history::describe_primary(ctx) {
+        return Outcome::wait(Role::Primary, Reason::Blocked, history_problem);
+    }
+    if let Some(outcome) = report_health_problem(ctx) {
+        return outcome;
+    }
+
+    let reason = if semi_sync::describe(ctx).is_some() {
+        Reason::Degraded
+    } else if old_primary::unfenced(ctx, local).is_some() {
+        Reason::OldPrimaryUnfenced
+    } else {
+        Reason::Primary
+    };
+    let text = format!("primary of epoch {}", topology.record.epoch);
+    Outcome::wait(Role::Primary, reason, text)
+}
+
+/// Reports a server that is not healthy, but has not failed either.
+fn report_health_problem(ctx: &Context<'_>) -> Option<Outcome> {
     let (reason, text) = match &ctx.view.server.health {
         Health::Blocked { by } => (
             Reason::Blocked,
@@ -47,18 +71,9 @@ pub(super) fn status(ctx: &Context<'_>, local: &LocalState, topology: &Versioned
             Reason::Starting,
             "waiting for the first response from the local MySQL server".into(),
         ),
-        Health::Healthy | Health::Failed { .. } => (
-            Reason::Primary,
-            format!("primary of epoch {}", topology.record.epoch).into(),
-        ),
+        Health::Healthy | Health::Failed { .. } => return None,
     };
-    let (reason, text) = history::describe_primary(ctx).map_or((reason, text), |why| (Reason::Blocked, why));
-    let reason = match reason {
-        Reason::Primary if semi_sync::describe(ctx).is_some() => Reason::Degraded,
-        Reason::Primary if old_primary::unfenced(ctx, local).is_some() => Reason::OldPrimaryUnfenced,
-        reason => reason,
-    };
-    Outcome::wait(Role::Primary, reason, text)
+    Some(Outcome::wait(Role::Primary, reason, text))
 }
 
 /// Completes the setup of a writable server, and records that it is writable.
@@ -75,32 +90,51 @@ pub(super) fn maintain_server(
     }
 
     // There are no facts if the agent could never log in (see `after_restart`).
-    let Some(facts) = ctx.facts().filter(|_| ctx.accepts_writes()) else {
+    let Some(facts) = ctx.facts() else { return };
+    if !ctx.accepts_writes() {
+        return;
+    }
+
+    local.writable_incarnation = Some(facts.incarnation.clone());
+    // A restore may have been called off after the release, so there are no clients to disconnect any more.
+    local.switchover.demoted_at = None;
+    record_end_of_failsafe(ctx, local, plan);
+
+    if !ctx.healthy() {
+        return;
+    }
+
+    let lift_read_only = false;
+    let load_plugins = plugins::load(ctx, &mut local.loading, &local.eligibility.progress, lift_read_only);
+    plan.mysql(load_plugins);
+
+    if !facts.persisted_read_only {
+        plan.mysql(Some(MysqlAction::PersistReadOnly));
+    }
+    if !facts.heartbeat_table {
+        plan.mysql(Some(MysqlAction::CreateHeartbeatTable));
+    }
+    if has_leftover_channel(ctx, &topology.record, facts) {
+        plan.mysql(Some(MysqlAction::RemoveSource));
+    }
+}
+
+/// Records an incident when a primary that the failsafe kept writable has its lease again.
+fn record_end_of_failsafe(ctx: &Context<'_>, local: &mut LocalState, plan: &mut Plan<'_>) {
+    if !ctx.leased() {
+        return;
+    }
+    let Some(since) = local.failsafe_since.take() else {
         return;
     };
-    local.writable_incarnation = Some(facts.incarnation.clone());
-    // A restore may have been called off after the release.
-    local.switchover.demoted_at = None;
-    if let Some(since) = local.failsafe_since.take_if(|_| ctx.leased()) {
-        let length = ctx.now.since(since).as_secs_f64();
-        let detail = format!("ZooKeeper was unavailable; the failsafe kept the primary writable for {length:.1} s");
-        let ops = vec![incident(ctx, Reason::Failsafe, ctx.me(), detail)];
-        plan.act(Action::Write(Write {
-            purpose: Purpose::Incident,
-            ops,
-        }));
-    }
-    if ctx.healthy() {
-        plan.mysql(plugins::load(
-            ctx,
-            &mut local.loading,
-            &local.eligibility.progress,
-            false,
-        ));
-        plan.mysql((!facts.persisted_read_only).then_some(MysqlAction::PersistReadOnly));
-        plan.mysql((!facts.heartbeat_table).then_some(MysqlAction::CreateHeartbeatTable));
-        plan.mysql(has_leftover_channel(ctx, &topology.record, facts).then_some(MysqlAction::RemoveSource));
-    }
+
+    let length = ctx.now.since(since).as_secs_f64();
+    let detail = format!("ZooKeeper was unavailable; the failsafe kept the primary writable for {length:.1} s");
+    let ops = vec![incident(ctx, Reason::Failsafe, ctx.me(), detail)];
+    plan.act(Action::Write(Write {
+        purpose: Purpose::Incident,
+        ops,
+    }));
 }
 
 /// Returns true if a stopped channel to another member or the former source can be removed. Any other channel belongs
@@ -110,24 +144,26 @@ fn has_leftover_channel(ctx: &Context<'_>, topology: &Topology, facts: &ServerFa
         return false;
     };
 
-    // Deleting and syncing files would delay the first acknowledgement, and enabling the events holds the backup lock.
-    let is_settled = !ctx
-        .attempts(MysqlKind::EnableWrites)
-        .returned_within(Duration::from_secs(2));
-    if topology.members.values().any(|member| member.address == channel.source) {
-        // The executor must stay free for degrading.
-        return !facts.replicas.is_empty() || (is_settled && ctx.view.server.unacknowledged.is_none());
+    let is_settled = !ctx.attempts(MysqlKind::EnableWrites).returned_within(KEEP_CHANNEL_FOR);
+    let is_from_member = topology.members.values().any(|member| member.address == channel.source);
+    if is_from_member {
+        // Without a replica, the executor must stay free for degrading.
+        let has_replica = !facts.replicas.is_empty();
+        let commits_are_waiting = ctx.view.server.unacknowledged.is_some();
+        return has_replica || (is_settled && !commits_are_waiting);
     }
-    is_settled
-        && topology
-            .link
-            .as_ref()
-            .is_some_and(|link| link.servers.contains(&channel.source))
+
+    let is_from_former_source = topology
+        .link
+        .as_ref()
+        .is_some_and(|link| link.servers.contains(&channel.source));
+    is_from_former_source && is_settled
 }
 
 /// Removes an expired pause. The primary that acknowledged it, or its successor, does this.
 fn expire_pause(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
     let pause = ctx.view.snapshot.pause.present()?;
+
     // If the lease carries the pause but `local` does not, `policy::acknowledge` has expired it.
     let in_lease = ctx
         .lease_node()
@@ -136,38 +172,28 @@ fn expire_pause(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
     if !expired || local.pause.is_some() {
         return None;
     }
+
     let text = "the pause has expired; resuming normal operation";
     let ops = vec![Op::Delete(Path::Pause, pause.version)];
     Some(Outcome::wait(Role::Primary, Reason::Primary, text).write(Purpose::Progress, ops))
 }
 
-/// Ends pauses and maintenances, and keeps the members' states true. Only a writable primary or a standby's leader,
-/// which have `sync`, change the membership.
+/// Ends expired pauses and maintenances, and keeps the members in `topology` up to date. `sync` is `None` during a
+/// promotion.
 pub(super) fn maintain_records(
     ctx: &Context<'_>,
     local: &mut LocalState,
-    Term { topology, .. }: Term<'_>,
+    term: Term<'_>,
     sync: Option<&SyncState>,
     plan: &mut Plan<'_>,
 ) {
     plan.add(Rule::ExpirePause, expire_pause(ctx, local));
     plan.add(Rule::EndMaintenance, maintenance::end(ctx, Role::Primary));
-    let (before, unreported) = (&topology.record, &mut local.unreported_since);
-    let next = match sync.filter(|_| ctx.healthy() && ctx.serves() && writes::is_published(ctx, before)) {
-        _ if !ctx.leased() => None,
-        Some(sync) => {
-            let enough_remote = zones::enough_in_other_zones(ctx, &sync.degrade);
-            let next =
-                topology::members_changed(before, ctx, unreported, enough_remote, local.switchover.holds_clients());
-            next.or_else(|| history::unlogged_writes(ctx, &local.history, before))
-                .or_else(|| sides::maintained(ctx, before))
-                .or_else(|| trust::tracked(ctx, before))
-        }
-        None => topology::read_states_changed(before, ctx, unreported),
-    };
-    if let Some(next) = next {
-        let mut ops = check_new_members(ctx, before, &next);
-        ops.push(Op::set_topology(next, topology.version));
+
+    let current = &term.topology.record;
+    if let Some(next) = next_topology(ctx, local, current, sync) {
+        let mut ops = check_new_members(ctx, current, &next);
+        ops.push(Op::set_topology(next, term.topology.version));
         plan.act(Action::Write(Write {
             purpose: Purpose::Members,
             ops,
@@ -175,14 +201,47 @@ pub(super) fn maintain_records(
     }
 }
 
+/// Returns `current` with the first update that is due, or `None` if there is none. Only a writable primary or a
+/// standby leader changes the membership. Any other holder of the lease only updates which members are readable.
+fn next_topology(
+    ctx: &Context<'_>,
+    local: &mut LocalState,
+    current: &Topology,
+    sync: Option<&SyncState>,
+) -> Option<Topology> {
+    if !ctx.leased() {
+        return None;
+    }
+
+    let unreported = &mut local.unreported_since;
+    let is_serving = ctx.healthy() && ctx.serves() && writes::is_published(ctx, current);
+    let sync = match sync {
+        Some(sync) if is_serving => sync,
+        _ => return topology::read_states_changed(current, ctx, unreported),
+    };
+
+    let enough_remote = zones::enough_in_other_zones(ctx, &sync.degrade);
+    let holds_clients = local.switchover.holds_clients();
+    if let Some(next) = topology::members_changed(current, ctx, unreported, enough_remote, holds_clients) {
+        return Some(next);
+    }
+    if let Some(next) = history::unlogged_writes(ctx, &local.history, current) {
+        return Some(next);
+    }
+    if let Some(next) = sides::maintained(ctx, current) {
+        return Some(next);
+    }
+    trust::tracked(ctx, current)
+}
+
 /// Returns checks that each new member's agent is still registered. A stale snapshot could re-add one that just left.
 fn check_new_members(ctx: &Context<'_>, before: &Topology, next: &Topology) -> Vec<Op> {
-    let new = next.members.keys().filter(|name| !before.members.contains_key(*name));
-    let agent = |name: &String| {
-        Some(Op::Check(
-            Path::Agent(name.clone()),
-            ctx.view.snapshot.agents.get(name)?.version,
-        ))
-    };
-    new.filter_map(agent).collect()
+    let mut checks = Vec::new();
+    for name in next.members.keys() {
+        let is_new = !before.members.contains_key(name);
+        if is_new && let Some(agent) = ctx.view.snapshot.agents.get(name) {
+            checks.push(Op::Check(Path::Agent(name.clone()), agent.version));
+        }
+    }
+    checks
 }

@@ -34,7 +34,8 @@ pub(super) fn step(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) ->
     None
 }
 
-/// Gives up the role instead of resuming once more (`docs/internals/protocol.md#unstable-lease`).
+/// Gives up the role of a primary that keeps losing its lease, instead of enabling writes once more
+/// (`docs/internals/protocol.md#unstable-lease`).
 fn unstable_lease(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> Option<Outcome> {
     if !local.eligibility.renewals.is_unstable() || local.switchover.is_disabling_writes() || ctx.standby().is_some() {
         return None;
@@ -72,8 +73,9 @@ fn has_successor(ctx: &Context<'_>, local: &LocalState, topology: &Topology) -> 
         .iter()
         .filter(|agent| durability.sync.contains(&agent.name))
         .count();
-    let is_enough = working == durability.sync.len() && durability.is_enough(working.saturating_sub(1));
-    if !is_enough {
+    let all_are_working = working == durability.sync.len();
+    let left_after_promotion = working.saturating_sub(1);
+    if !all_are_working || !durability.is_enough(left_after_promotion) {
         return false;
     }
 
@@ -92,12 +94,17 @@ fn has_successor(ctx: &Context<'_>, local: &LocalState, topology: &Topology) -> 
 
 /// Gives up the role if mysqld is back without transactions that it had. It would assign their GTIDs again.
 fn lost_data(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> Option<Outcome> {
-    let facts = ctx.facts().filter(|facts| facts.super_read_only && ctx.healthy())?;
-    let missing = history::own_watermark(ctx)?.subtract(&facts.executed);
+    let facts = ctx.facts()?;
+    if !facts.super_read_only || !ctx.healthy() {
+        return None;
+    }
+
     // Only a reading of a new process is certain to be later than the watermark.
+    let missing = history::own_watermark(ctx)?.subtract(&facts.executed);
     if missing.is_empty() || !local.has_restarted(ctx) {
         return None;
     }
+
     let text = format!(
         "mysqld has restarted without {}; releasing the lease",
         missing.first_intervals(3)
@@ -108,11 +115,8 @@ fn lost_data(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> Option<Ou
 /// Gives up the role of a server that is read-only.
 pub(super) fn release(ctx: &Context<'_>, term: Term<'_>, reason: Reason, text: impl Into<Message>) -> Option<Outcome> {
     let ops = release_ops(ctx, term.topology, reason, ctx.stays_fenced(term.lease))?;
-    Some(
-        Outcome::wait(Role::Replica, reason, text)
-            .write(Purpose::Release, ops)
-            .exclusive(),
-    )
+    let outcome = Outcome::wait(Role::Replica, reason, text);
+    Some(outcome.write(Purpose::Release, ops).exclusive())
 }
 
 /// Fences the primary, which keeps its role for now.
@@ -122,7 +126,7 @@ pub(super) fn fence(reason: Reason, text: impl Into<Message>) -> Outcome {
         .exclusive()
 }
 
-/// Returns whether a fence has completed. The variable already reads ON while the statement waits for commits.
+/// Returns whether a fence has completed. `super_read_only` already reads ON while the statement waits for commits.
 pub(super) fn is_fenced(ctx: &Context<'_>) -> bool {
     ctx.view.server.fence.is_complete() && ctx.facts().is_some_and(|facts| facts.super_read_only)
 }
@@ -133,13 +137,14 @@ pub(super) fn has_exited(ctx: &Context<'_>) -> bool {
 }
 
 /// Gives up the role when mysqld has exited. The server is proven dead, so the failover need not wait.
-fn mysqld_exited(ctx: &Context<'_>, local: &mut LocalState, Term { topology, lease, .. }: Term<'_>) -> Option<Outcome> {
+fn mysqld_exited(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) -> Option<Outcome> {
     if !has_exited(ctx) {
         return None;
     }
-    if let Some(outcome) = keeps_role(ctx, topology, &restart::describe_exit(ctx)) {
+    if let Some(outcome) = keep_role(ctx, term.topology, &restart::describe_exit(ctx)) {
         return Some(restart::as_primary(ctx, &mut local.restart, outcome));
     }
+
     // If our fence killed mysqld, record the original failure as the cause.
     let cause = ctx.view.server.exit_cause();
     let text = match cause {
@@ -147,15 +152,10 @@ fn mysqld_exited(ctx: &Context<'_>, local: &mut LocalState, Term { topology, lea
         Reason::MysqlDown => "mysqld is not running; releasing the lease".to_owned(),
         _ => format!("mysqld was stopped by a fence ({cause}); releasing the lease"),
     };
+
+    let ops = release_ops(ctx, term.topology, cause, term.lease.writes_enabled)?;
     let outcome = Outcome::wait(Role::Replica, cause, text);
-    Some(
-        outcome
-            .write(
-                Purpose::Release,
-                release_ops(ctx, topology, cause, lease.writes_enabled)?,
-            )
-            .exclusive(),
-    )
+    Some(outcome.write(Purpose::Release, ops).exclusive())
 }
 
 /// Fences an unresponsive mysqld, with SIGKILL if necessary. Gives up the role once the fence is confirmed.
@@ -163,31 +163,34 @@ fn mysqld_unresponsive(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) ->
     let Health::Failed { since, why } = &ctx.view.server.health else {
         return None;
     };
-    // A server that thaws is writable without asking the standby.
-    let may_keep = local.witness.check(ctx).is_ok() || ctx.standby().is_some();
-    if let Some(outcome) = keeps_role(ctx, term.topology, why).filter(|_| may_keep) {
+
+    // A stalled server that resumes is writable at once, without a check that the standby has not taken over.
+    let may_keep_role = local.witness.check(ctx).is_ok() || ctx.standby().is_some();
+    if may_keep_role && let Some(outcome) = keep_role(ctx, term.topology, why) {
         return Some(outcome);
     }
-    // The fence must have completed. The variable already reads ON while the statement waits for commits.
-    let server = &ctx.view.server;
-    let observed_since_failure = ctx
-        .facts_at()
-        .max(server.fence.completed_at())
-        .is_some_and(|at| at > *since);
-    let read_only_since = server.fence.is_complete() && observed_since_failure && !ctx.writable();
-    if read_only_since {
-        return release(
-            ctx,
-            term,
-            Reason::MysqlSilent,
-            why.clone().context("releasing the lease of the fenced primary"),
-        );
+
+    if is_confirmed_read_only(ctx, *since) {
+        let text = why.clone().context("releasing the lease of the fenced primary");
+        return release(ctx, term, Reason::MysqlSilent, text);
     }
-    if let Some(reason) = reason_not_to_fence(ctx, local, *since).filter(|_| may_keep) {
+
+    if may_keep_role && let Some(reason) = reason_not_to_fence(ctx, local, *since) {
         let text = why.clone().and(reason.context("not fencing"));
         return Some(Outcome::wait(Role::Primary, Reason::MysqlSilent, text));
     }
+
     Some(fence(Reason::MysqlSilent, why.clone().context("fencing the primary")))
+}
+
+/// Returns whether the server is fenced, and a probe or the fence itself has confirmed that after `failed_at`.
+fn is_confirmed_read_only(ctx: &Context<'_>, failed_at: Moment) -> bool {
+    let fence = &ctx.view.server.fence;
+    let last_observed = ctx.facts_at().max(fence.completed_at());
+    let observed_since_failure = last_observed.is_some_and(|at| at > failed_at);
+
+    // The fence must have completed. `super_read_only` already reads ON while the statement waits for commits.
+    fence.is_complete() && observed_since_failure && !ctx.writable()
 }
 
 /// Returns why a primary that has been failing `since` is left running. A stall may end, while a fence may force crash
@@ -199,6 +202,7 @@ fn reason_not_to_fence(ctx: &Context<'_>, local: &LocalState, since: Moment) -> 
     if ctx.view.server.recovering {
         return Some("the server is answering again".into());
     }
+
     readiness::failover_obstacle(ctx, since, policy::cooldown_left(ctx, &local.epochs))
 }
 
@@ -210,17 +214,14 @@ fn manually_fenced(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) ->
     if !is_fenced(ctx) {
         return Some(fence(Reason::ManualFence, "manually fenced; disabling writes"));
     }
+
     local.switchover.active = None;
-    release(
-        ctx,
-        term,
-        Reason::ManualFence,
-        "manually fenced and read-only; releasing the lease",
-    )
+    let text = "manually fenced and read-only; releasing the lease";
+    release(ctx, term, Reason::ManualFence, text)
 }
 
-/// Releases the lease, so that a restore can replace the cluster's data. Writes are disabled as in a switchover. A fence
-/// could kill the server, whose last transactions have yet to be saved.
+/// Releases the lease, so that a restore can replace the cluster's data. Writes are disabled as in a switchover.
+/// A fence could kill the server, whose last transactions have yet to be saved.
 fn for_restore(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) -> Option<Outcome> {
     let name = restore::stops_writes(ctx)?;
     if !is_fenced(ctx) {
@@ -242,23 +243,21 @@ fn for_restore(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) -> Opt
 
     local.switchover.active = None;
     local.switchover.demoted_at = ctx.view.config.kill_connections.then_some(ctx.now);
-    release(
-        ctx,
-        term,
-        Reason::Restoring,
-        format!("releasing the lease for the restore on {name}"),
-    )
+    let text = format!("releasing the lease for the restore on {name}");
+    release(ctx, term, Reason::Restoring, text)
 }
 
-/// The primary has failed but keeps its role. If mysqld has exited, `topology` stops naming it
-/// (`docs/internals/protocol.md#guarantees`). An unresponsive server stays named, because it may accept writes at any
-/// moment.
-fn keeps_role(ctx: &Context<'_>, topology: &Versioned<Topology>, why: &Message) -> Option<Outcome> {
+/// Keeps the role of a failed primary while the policy forbids a failover. Returns `None` if it allows one.
+///
+/// If mysqld has exited, `topology` stops naming it (`docs/internals/protocol.md#guarantees`). An unresponsive server
+/// stays named, because it may accept writes at any moment.
+fn keep_role(ctx: &Context<'_>, topology: &Versioned<Topology>, why: &Message) -> Option<Outcome> {
     let (reason, blocker) = policy::failover_blocker(ctx)?;
     let outcome = Outcome::wait(Role::Primary, reason, why.clone().and(blocker));
     if topology.record.primary.is_none() || !ctx.exited() {
         return Some(outcome);
     }
+
     let next = topology::without_primary(&topology.record, ctx, Reason::MysqlDown);
     Some(outcome.write(Purpose::Members, vec![Op::set_topology(next, topology.version)]))
 }

@@ -18,7 +18,7 @@ use crate::retry;
 use crate::switchover;
 
 /// How long a source may deliver nothing before the replica falls back. It outlasts the source's own change of source.
-const PATIENCE: Duration = Duration::from_secs(10);
+const FALLBACK_DELAY: Duration = Duration::from_secs(10);
 
 /// The lag at which a source is left, and the lag at which it is used again. The gap prevents flapping.
 const LEAVE_LAG: Duration = Duration::from_secs(60);
@@ -61,6 +61,15 @@ impl<'a> Upstream<'a> {
         }
     }
 
+    /// Returns the primary as the source, with the reason why `replica.source` is not used.
+    fn bypassing(primary: &'a Master, bypass: Bypass) -> Self {
+        Self {
+            bypass: Some(bypass),
+            ..Self::direct(primary)
+        }
+    }
+
+    /// Returns whether the source is the primary itself.
     pub(super) fn is_direct(&self) -> bool {
         self.name == self.primary.name
     }
@@ -82,36 +91,44 @@ pub(super) fn choose<'a>(ctx: &Context<'a>, state: &mut Cascade, primary: &'a Ma
     if let Some(target) = switchover_target(ctx, primary) {
         return target;
     }
+
+    // A change to `replica.source` stays in progress only if `why_not_return` confirms it in this step.
     let returning_since = state.returning_since.take();
-    let direct = |bypass| Upstream {
-        bypass,
-        ..Upstream::direct(primary)
+
+    let Some(name) = ctx.view.config.replica_source.as_deref() else {
+        return Upstream::direct(primary);
     };
-    let Some((name, topology)) = ctx.view.config.replica_source.as_deref().zip(ctx.topology()) else {
-        return direct(None);
+    let Some(topology) = ctx.topology() else {
+        return Upstream::direct(primary);
     };
     if let Some(why) = non_sync::invalid_source(&ctx.view.snapshot, ctx.me(), name) {
-        return direct(Some(Bypass::Refused(why)));
+        return Upstream::bypassing(primary, Bypass::Refused(why));
     }
-    let Some(member) = topology.record.members.get(name).filter(|_| name != primary.name) else {
-        return direct(None);
+    if name == primary.name {
+        return Upstream::direct(primary);
+    }
+    let Some(member) = topology.record.members.get(name) else {
+        return Upstream::direct(primary);
     };
-    let channel = ctx.channel().filter(|channel| channel.source == member.address);
-    let obstacle = obstacle(ctx, &topology.record, name).or_else(|| match channel {
-        Some(channel) => state.why_leave(ctx, name, channel),
-        None => state.why_not_return(ctx, name, returning_since),
-    });
-    match obstacle {
-        Some(why) => {
-            let why = why.context(format!("not using replica.source {name}"));
-            direct(Some(Bypass::Fallback(why)))
-        }
-        None => Upstream {
-            primary,
-            name,
-            address: &member.address,
-            bypass: None,
-        },
+
+    let channel_to_source = ctx.channel().filter(|channel| channel.source == member.address);
+    let why_unusable = if let Some(why) = obstacle(ctx, &topology.record, name) {
+        Some(why)
+    } else if let Some(channel) = channel_to_source {
+        state.why_leave(ctx, name, channel)
+    } else {
+        state.why_not_return(ctx, name, returning_since)
+    };
+    if let Some(why) = why_unusable {
+        let why = why.context(format!("not using replica.source {name}"));
+        return Upstream::bypassing(primary, Bypass::Fallback(why));
+    }
+
+    Upstream {
+        primary,
+        name,
+        address: &member.address,
+        bypass: None,
     }
 }
 
@@ -119,14 +136,24 @@ pub(super) fn choose<'a>(ctx: &Context<'a>, state: &mut Cascade, primary: &'a Ma
 /// (`docs/internals/hazards.md#31-early-attach`).
 fn switchover_target<'a>(ctx: &Context<'a>, primary: &'a Master) -> Option<Upstream<'a>> {
     let node = ctx.view.snapshot.switchover.present()?;
+    let request = &node.record;
+    let is_pending = request.progress == Progress::Requested && request.epoch == primary.epoch;
+    let is_asked_to_attach = request.attach.iter().any(|name| name == ctx.me());
+    if !is_pending || !is_asked_to_attach {
+        return None;
+    }
+
     let age = ctx.now.since(node.first_seen);
-    let silence = switchover::target_silence(ctx, &node.record.to).map_or(age, |silence| silence.min(age));
-    let is_under_way = silence < MAX_TARGET_SILENCE && age < EARLY_ATTACH_LIMIT;
-    let request = Some(&node.record).filter(|request| request.progress == Progress::Requested && is_under_way)?;
-    let is_asked = request.epoch == primary.epoch && request.attach.iter().any(|name| name == ctx.me());
-    let target = ctx
-        .agent(&request.to)
-        .filter(|agent| is_asked && topology::replicates_from(agent, &primary.server_uuid))?;
+    let silence = switchover::target_silence(ctx, &request.to).map_or(age, |silence| silence.min(age));
+    if silence >= MAX_TARGET_SILENCE || age >= EARLY_ATTACH_LIMIT {
+        return None;
+    }
+
+    let target = ctx.agent(&request.to)?;
+    if !topology::replicates_from(target, &primary.server_uuid) {
+        return None;
+    }
+
     Some(Upstream {
         primary,
         name: &target.name,
@@ -135,19 +162,14 @@ fn switchover_target<'a>(ctx: &Context<'a>, primary: &'a Master) -> Option<Upstr
     })
 }
 
-/// Returns what rules out the source at once.
+/// Returns why `source` must not be used, whatever the state of our channel. No [`FALLBACK_DELAY`] applies to these.
 fn obstacle(ctx: &Context<'_>, topology: &Topology, source: &str) -> Option<Message> {
     let is_switchover_target = ctx.view.snapshot.switchover.record().is_some_and(|request| {
         let is_pending = request.epoch == topology.epoch && request.progress == Progress::Requested;
         is_pending && !request.after_loss && request.to == ctx.me()
     });
-    let has = |kind| ctx.agent(source).is_some_and(|agent| problems::has(agent, kind));
-    // Filters that the sync members share are no eligibility problem, but this server may be meant to have everything.
-    let filters = ctx
-        .server_of(source)
-        .map(|server| server.filters.as_slice())
-        .unwrap_or_default();
-    let has_other_filters = !filters.is_empty() && ctx.facts().is_some_and(|own| own.replication_filters() != filters);
+    let source_has = |problem| ctx.agent(source).is_some_and(|agent| problems::has(agent, problem));
+
     let why = if !non_sync::is_local_outside(ctx) {
         "this server is still in the sync set"
     } else if is_switchover_target {
@@ -155,11 +177,11 @@ fn obstacle(ctx: &Context<'_>, topology: &Topology, source: &str) -> Option<Mess
     } else if topology.members.get(source)?.state != MemberState::Read {
         // The primary keeps a replica readable through a failover or an agent restart.
         "it is unavailable"
-    } else if has(IneligibleKind::Filters) || has(IneligibleKind::BinaryLog) {
+    } else if source_has(IneligibleKind::Filters) || source_has(IneligibleKind::BinaryLog) {
         "its binary log may be incomplete"
-    } else if has_other_filters {
+    } else if has_other_filters(ctx, source) {
         "its replication filters differ from this server's"
-    } else if has(IneligibleKind::SourceDelay) {
+    } else if source_has(IneligibleKind::SourceDelay) {
         "it is a delayed replica"
     } else if topology.durability.is_locked_at(ctx.me(), source) {
         "it has locked this server's replication account in an eviction"
@@ -169,11 +191,23 @@ fn obstacle(ctx: &Context<'_>, topology: &Topology, source: &str) -> Option<Mess
     Some(why.into())
 }
 
+/// Returns whether `source` has replication filters that differ from ours. Filters that the sync members share are no
+/// eligibility problem, but this server may be meant to have everything.
+fn has_other_filters(ctx: &Context<'_>, source: &str) -> bool {
+    let Some(server) = ctx.server_of(source) else {
+        return false;
+    };
+
+    let filters = server.filters.as_slice();
+    !filters.is_empty() && ctx.facts().is_some_and(|own| own.replication_filters() != filters)
+}
+
 impl Cascade {
-    /// Returns why to leave the source that `channel` uses.
+    /// Returns why to leave the source that `channel` uses, or `None` to stay. A fault must last for
+    /// [`FALLBACK_DELAY`], unless the source has purged binlogs that we need. The source is then avoided for a while.
     fn why_leave(&mut self, ctx: &Context<'_>, source: &str, channel: &Channel) -> Option<Message> {
         let fault = match channel.io {
-            IoThread::Yes => is_behind(ctx, source, LEAVE_LAG),
+            IoThread::Yes => why_behind(ctx, source, LEAVE_LAG),
             // A deliberate stop, or a step in a change of source.
             IoThread::No if channel.io_error.is_empty() => return self.why_avoided(ctx),
             _ if channel.io_error.is_empty() => Some("it does not accept the connection".into()),
@@ -183,10 +217,12 @@ impl Cascade {
             *self = Self::default();
             return None;
         };
+
         let since = *self.failing_since.get_or_insert(ctx.now);
-        if ctx.now < since + PATIENCE && !channel.is_purged() {
+        if ctx.now < since + FALLBACK_DELAY && !channel.is_purged() {
             return None;
         }
+
         self.avoided = Some((retry::CASCADE.due_at(ctx.now), why.clone()));
         Some(why)
     }
@@ -194,28 +230,41 @@ impl Cascade {
     /// Returns why not to change to the source now. `since` is when a change in progress began.
     fn why_not_return(&mut self, ctx: &Context<'_>, source: &str, since: Option<Moment>) -> Option<Message> {
         self.failing_since = None;
+
         // The change fails without interrupting replication if the source cannot be reached.
-        if let Some(Err(failure)) = since.and_then(|since| ctx.attempts(MysqlKind::Replicate).since(since).result()) {
+        if let Some(since) = since
+            && let Some(failure) = ctx.attempts(MysqlKind::Replicate).since(since).failure()
+        {
             self.avoided = Some((retry::CASCADE.due_at(ctx.now), failure.why.clone()));
         }
-        let why = self.why_avoided(ctx).or_else(|| is_behind(ctx, source, RETURN_LAG));
-        self.returning_since = why.is_none().then(|| since.unwrap_or(ctx.now));
-        why
+
+        if let Some(why) = self.why_avoided(ctx) {
+            return Some(why);
+        }
+        if let Some(why) = why_behind(ctx, source, RETURN_LAG) {
+            return Some(why);
+        }
+
+        self.returning_since = Some(since.unwrap_or(ctx.now));
+        None
     }
 
+    /// Returns the source's last fault, until the source may be tried again.
     fn why_avoided(&self, ctx: &Context<'_>) -> Option<Message> {
-        self.avoided
-            .as_ref()
-            .filter(|(until, _)| ctx.now < *until)
-            .map(|(_, why)| why.clone())
+        let (until, why) = self.avoided.as_ref()?;
+        (ctx.now < *until).then(|| why.clone())
     }
 }
 
 /// Describes a source that receives nothing, or lags by more than `limit`. An unknown lag is accepted.
-fn is_behind(ctx: &Context<'_>, source: &str, limit: Duration) -> Option<Message> {
+fn why_behind(ctx: &Context<'_>, source: &str, limit: Duration) -> Option<Message> {
     if !ctx.agent(source).is_some_and(topology::receives) {
         return Some("it is not replicating".into());
     }
+
     let lag = Duration::from_millis(ctx.server_of(source)?.lag_ms?);
-    (lag > limit + ctx.view.config.heartbeat_interval).then(|| format!("it lags by {} s", lag.as_secs()).into())
+    if lag > limit + ctx.view.config.heartbeat_interval {
+        return Some(format!("it lags by {} s", lag.as_secs()).into());
+    }
+    None
 }

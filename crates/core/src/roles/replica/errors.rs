@@ -16,6 +16,7 @@ use crate::retry;
 pub(super) fn report(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<'_>) -> Option<Outcome> {
     let channel = ctx.channel()?;
     let mut text = describe(channel, upstream)?;
+
     let durability = &ctx.topology()?.record.durability;
     if channel.io != IoThread::Yes && durability.is_locked_at(ctx.me(), upstream.name) {
         text = text.context(format!(
@@ -24,16 +25,18 @@ pub(super) fn report(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstre
             upstream.name
         ));
     }
+
     let retry_due = source::is_due(ctx, replica, upstream, retry::RECONNECT);
-    let may_help = channel.is_refused() || channel.is_purged() || waits_needlessly(ctx, channel, upstream);
-    if channel.sql_running && may_help && retry_due {
+    let retry_may_help = channel.is_refused() || channel.is_purged() || waits_needlessly(ctx, channel, upstream);
+    if channel.sql_running && retry_may_help && retry_due {
         return Some(source::change(ctx, replica, upstream, Reason::ReplicationBroken, text));
     }
     Some(Outcome::wait(Role::Replica, Reason::ReplicationBroken, text))
 }
 
-/// Returns whether an adopted channel sleeps until its next attempt, although only a fence has kept it out, or commits
-/// wait for it. Configuring the channel also shortens that interval, so this happens once.
+/// Returns whether a channel with a long retry interval, which dates from before the adoption, should reconnect now.
+/// It should if only a fence of the source had rejected it, or if commits are waiting for an acknowledgement.
+/// Configuring the channel also shortens that interval, so this happens once.
 fn waits_needlessly(ctx: &Context<'_>, channel: &Channel, upstream: &Upstream<'_>) -> bool {
     if !channel.retries_slowly || channel.io != IoThread::Connecting {
         return false;
@@ -60,9 +63,11 @@ pub(super) fn describe(channel: &Channel, upstream: &Upstream<'_>) -> Option<Mes
         let hint = "fix the row and run START REPLICA, or rebuild this server from a backup or clone";
         return Some(Message::new(text).with_hint(hint));
     }
+
     if let Some(text) = describe_purged(channel) {
         return Some(text);
     }
+
     if channel.io == IoThread::Connecting && !channel.io_error.is_empty() {
         let source = if upstream.is_direct() {
             "the primary"

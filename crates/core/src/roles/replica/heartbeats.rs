@@ -49,36 +49,43 @@ pub(super) fn copy_to_primary(ctx: &Context<'_>, local: &mut LocalState, primary
     if !errant::are_only_heartbeats(ctx) {
         return await_scan(ctx);
     }
+
     let subject = format!(
         "{} ({errant}) to {}",
         plural(errant.count(), "errant heartbeat"),
         primary.name
     );
     let attempts = ctx.attempts(MysqlKind::ReconcileHeartbeats);
-    if let Some(failure) = attempts.failure().filter(|_| attempts.is_withheld()) {
-        let text = failure.why.clone().context(format!("cannot copy {subject}, retrying"));
+    if attempts.is_withheld()
+        && let Some(failure) = attempts.failure()
+    {
         // Let a pending `rejoin` request report the failure and finish.
-        return server
-            .rejoin
-            .is_none()
-            .then(|| Outcome::wait(Role::Replica, Reason::Diverged, text));
+        if server.rejoin.is_some() {
+            return None;
+        }
+        let text = failure.why.clone().context(format!("cannot copy {subject}, retrying"));
+        return Some(Outcome::wait(Role::Replica, Reason::Diverged, text));
     }
+
     let published = ctx.server_of(ctx.me());
-    if !published.is_some_and(|server| server.given.contains(errant)) {
+    let is_announced = published.is_some_and(|server| server.given.contains(errant));
+    if !is_announced {
         let text = format!("notifying the other agents before copying {subject}");
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text));
     }
+
     let text = format!("copying {subject} before rejoining");
-    let (address, server_uuid) = (primary.address.clone(), primary.server_uuid.clone());
     let copy = MysqlAction::ReconcileHeartbeats {
-        address,
-        server_uuid,
+        address: primary.address.clone(),
+        server_uuid: primary.server_uuid.clone(),
         set: errant.clone(),
     };
     let outcome = Outcome::wait(Role::Replica, Reason::Repointing, text.clone())
         .mysql(copy)
         .urgent();
-    Some(errant::report_once(ctx, &mut local.diverged, true, outcome, text))
+
+    let examined = true;
+    Some(errant::report_once(ctx, &mut local.diverged, examined, outcome, text))
 }
 
 /// Makes `rejoin` wait for the binlog scan, which may show that the errant transactions are only heartbeats.
@@ -87,7 +94,12 @@ fn await_scan(ctx: &Context<'_>) -> Option<Outcome> {
     if server.rejoin.is_none() || errant::examined(ctx).is_some() {
         return None;
     }
-    let compared = ctx.attempts(MysqlKind::Replicate).succeeded_at()?;
+
+    let compared_at = ctx.attempts(MysqlKind::Replicate).succeeded_at()?;
+    if ctx.now.since(compared_at) >= SCAN_TIMEOUT {
+        return None;
+    }
+
     let text = "inspecting errant transactions in the binlog";
-    (ctx.now.since(compared) < SCAN_TIMEOUT).then(|| Outcome::wait(Role::Replica, Reason::Diverged, text))
+    Some(Outcome::wait(Role::Replica, Reason::Diverged, text))
 }

@@ -1,6 +1,7 @@
 //! The replica role: replicates from the primary, or reports why not.
 //!
-//! [`step`] says what a replica does in each phase, and [`phase`] which phase it is in. [`upkeep`] runs beside them.
+//! [`step`] is the entry point. [`phase`] determines which phase a replica is in, and [`run_phase`] says what it does
+//! there. [`upkeep`] runs beside them.
 
 mod available;
 mod cascade;
@@ -42,25 +43,42 @@ pub(crate) fn step(
     // The only phase in which the upkeep pauses. It takes one statement and one write.
     try_rule!(
         Rule::LeaveElection,
-        steady::disconnect_clients(ctx, &mut local.switchover).or_else(|| steady::withdraw_vote(ctx))
+        steady::disconnect_clients(ctx, &mut local.switchover)
     );
-    let Some(facts) = ctx.facts().filter(|_| ctx.healthy()) else {
+    try_rule!(Rule::LeaveElection, steady::withdraw_vote(ctx));
+
+    if !ctx.healthy() {
         let ruling = steady::await_server(ctx, local);
         return Some(upkeep(ctx, local, ruling, None));
-    };
+    }
     if let Some(ruling) = watch_primary(ctx, replica, local) {
         return Some(upkeep(ctx, local, ruling, None));
     }
+
     let upstream = &cascade::choose(ctx, &mut replica.cascade, primary);
     let server = Available {
         ctx,
-        facts,
+        facts: ctx.facts()?,
         topology: &ctx.topology()?.record,
         upstream,
     };
 
-    let mut replicating = None;
-    let ruling = match phase::check(server, replica, local).map_or_else(|held_in| held_in, Phase::Replicating) {
+    let checked = phase::check(server, replica, local);
+    let replicating = checked.as_ref().ok().copied();
+    let phase = match checked {
+        Ok(evidence) => Phase::Replicating(evidence),
+        Err(phase) => phase,
+    };
+
+    let ruling = run_phase(server, replica, local, phase);
+    Some(upkeep(ctx, local, ruling, replicating))
+}
+
+/// Returns what a replica does in `phase`.
+fn run_phase(server: Available<'_>, replica: &mut Replica, local: &mut LocalState, phase: Phase<'_>) -> Ruling {
+    let Available { ctx, upstream, .. } = server;
+
+    match phase {
         // A server that is leaving the sync set stops acknowledging, whatever holds it afterwards.
         Phase::PreparingClone(pending) => rejoining::start_clone(server, local, &pending).by(Rule::StartClone),
         Phase::DisablingAcks(outcome) => outcome.by(Rule::DisableAcks),
@@ -79,7 +97,7 @@ pub(crate) fn step(
         Phase::AwaitingRejoin => rejoining::await_request(upstream).by(Rule::AwaitRejoin),
         Phase::AwaitingBackup(text) => repair::await_backup(server, replica, text).by(Rule::RepairReplication),
 
-        // It starts both threads on the right source.
+        // The agent starts both threads on the right source.
         Phase::Repairing(outcome) => outcome.by(Rule::RepairReplication),
         Phase::FencingFormerPrimary => source::fence_former_primary().by(Rule::ChangeSource),
         Phase::ChangingSource => source::attach(server, replica, local).by(Rule::ChangeSource),
@@ -88,12 +106,8 @@ pub(crate) fn step(
         Phase::EnablingAcks(outcome) => outcome.by(Rule::ReconcileAcks),
         Phase::Reconnecting(outcome) => outcome.by(Rule::Reconnect),
         Phase::Broken(outcome) => outcome.by(Rule::ReplicationBroken),
-        Phase::Replicating(evidence) => {
-            replicating = Some(evidence);
-            steady::maintain(evidence, replica, local)
-        }
-    };
-    Some(upkeep(ctx, local, ruling, replicating))
+        Phase::Replicating(evidence) => steady::maintain(evidence, replica, local),
+    }
 }
 
 /// Prepares a voter for the loss of the primary, in every phase. A ruling suspends the phase: a check needs the MySQL
@@ -102,14 +116,19 @@ fn watch_primary(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalStat
     if non_sync::is_local_outside(ctx) {
         return None;
     }
-    takeover::step(ctx, &mut replica.checks, local)
-        .or_else(|| Some(probe::check_primary(ctx, replica, local)?.by(Rule::ProbePrimary)))
+
+    if let Some(ruling) = takeover::step(ctx, &mut replica.checks, local) {
+        return Some(ruling);
+    }
+    try_rule!(Rule::ProbePrimary, probe::check_primary(ctx, replica, local));
+    None
 }
 
 /// Runs every rule of the upkeep beside the procedure's ruling, `lead`.
 fn upkeep(ctx: &Context<'_>, local: &mut LocalState, lead: Ruling, replicating: Option<Replicating<'_>>) -> Ruling {
     let is_urgent = lead.outcome.urgent;
     let mut plan = Plan::new(ctx, lead);
+
     // Any remaining vote was outdated by the winner's claim. Its removal must not delay the first acknowledgement.
     if let Some(ops) = quorum::withdraw_ops(ctx) {
         plan.act(Action::Write(Write {
@@ -117,10 +136,12 @@ fn upkeep(ctx: &Context<'_>, local: &mut LocalState, lead: Ruling, replicating: 
             ops,
         }));
     }
+
     // Commits may be waiting for an urgent procedure, which needs the MySQL executor to stay free.
     if is_urgent {
         return plan.beside_procedure();
     }
+
     if let Some(topology) = ctx.topology()
         && let Some(next) = history::unlogged_writes(ctx, &local.history, &topology.record)
     {
@@ -129,17 +150,16 @@ fn upkeep(ctx: &Context<'_>, local: &mut LocalState, lead: Ruling, replicating: 
             ops: vec![Op::set_topology(next, topology.version)],
         }));
     }
-    // These restart the applier or write to a binary log, which a server that is held must not.
+
+    // These restart the applier or write to a binary log, so they run only while the server replicates normally.
     if let Some(replicating) = replicating {
-        plan.mysql(plugins::load(
-            ctx,
-            &mut local.loading,
-            &local.eligibility.progress,
-            true,
-        ));
+        let lift_read_only = true;
+        let load_plugins = plugins::load(ctx, &mut local.loading, &local.eligibility.progress, lift_read_only);
+        plan.mysql(load_plugins);
         plan.mysql(steady::reconcile_no_ops(replicating));
         plan.mysql(steady::prepare_switchover(replicating));
     }
+
     plan.mysql(steady::persist_read_only(ctx));
     plan.beside_procedure()
 }

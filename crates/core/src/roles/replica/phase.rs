@@ -73,55 +73,105 @@ pub(super) fn check<'a>(
     replicating(attached, replica, local)
 }
 
+/// Checks that the agent may change the replication channel.
 fn managed<'a>(server: Available<'a>, local: &LocalState) -> Result<Managed<'a>, Phase<'a>> {
     let ctx = server.ctx;
-    hold(rejoining::due_clone(server, local).map(Phase::PreparingClone))?;
-    hold(acks::disable(ctx).map(Phase::DisablingAcks))?;
-    hold(repair::maintenance_hold(server, local).map(Phase::InMaintenance))?;
-    hold(history::on_replica(ctx).map(Phase::Detached))?;
+
+    if let Some(pending) = rejoining::due_clone(server, local) {
+        return Err(Phase::PreparingClone(pending));
+    }
+    if let Some(outcome) = acks::disable(ctx) {
+        return Err(Phase::DisablingAcks(outcome));
+    }
+    if let Some(entry) = repair::maintenance_hold(server, local) {
+        return Err(Phase::InMaintenance(entry));
+    }
+    if let Some(outcome) = history::on_replica(ctx) {
+        return Err(Phase::Detached(outcome));
+    }
+
     let has_until = ctx.channel().is_some_and(|channel| channel.until);
-    hold((has_until && ctx.view.server.rejoin.is_none()).then_some(Phase::StoppingAtUntil))?;
+    if has_until && ctx.view.server.rejoin.is_none() {
+        return Err(Phase::StoppingAtUntil);
+    }
+
     Ok(Managed(server))
 }
 
-fn cleared<'a>(managed: Managed<'a>, replica: &mut Replica, local: &mut LocalState) -> Result<Cleared<'a>, Phase<'a>> {
-    let server @ Available { ctx, upstream, .. } = managed.0;
-    hold(heartbeats::copy_to_primary(ctx, local, upstream.primary).map(Phase::CopyingHeartbeats))?;
-    hold(rejoining::due_request(server, local).map(Phase::Rejoining))?;
-    hold(rejoining::is_non_member(ctx).then_some(Phase::NonMember))?;
-    hold((!ctx.view.server.errant.is_empty()).then_some(Phase::Diverged))?;
-    hold(diverged::compare(server, replica).map(Phase::Comparing))?;
-    hold(rejoining::needs_request(server, replica, local).then_some(Phase::AwaitingRejoin))?;
-    hold(repair::backup_hold(server).map(Phase::AwaitingBackup))?;
+/// Checks that the server may attach to its source automatically.
+fn cleared<'a>(
+    Managed(server): Managed<'a>,
+    replica: &mut Replica,
+    local: &mut LocalState,
+) -> Result<Cleared<'a>, Phase<'a>> {
+    let Available { ctx, upstream, .. } = server;
+
+    if let Some(outcome) = heartbeats::copy_to_primary(ctx, local, upstream.primary) {
+        return Err(Phase::CopyingHeartbeats(outcome));
+    }
+    if let Some(request) = rejoining::due_request(server, local) {
+        return Err(Phase::Rejoining(request));
+    }
+    if rejoining::is_non_member(ctx) {
+        return Err(Phase::NonMember);
+    }
+
+    if !ctx.view.server.errant.is_empty() {
+        return Err(Phase::Diverged);
+    }
+    if let Some(outcome) = diverged::compare(server, replica) {
+        return Err(Phase::Comparing(outcome));
+    }
+
+    if rejoining::needs_request(server, replica, local) {
+        return Err(Phase::AwaitingRejoin);
+    }
+    if let Some(backup) = repair::backup_hold(server) {
+        return Err(Phase::AwaitingBackup(backup));
+    }
+
     Ok(Cleared(server))
 }
 
-fn attached<'a>(cleared: Cleared<'a>, replica: &mut Replica, local: &LocalState) -> Result<Attached<'a>, Phase<'a>> {
-    let server @ Available {
-        ctx, facts, upstream, ..
-    } = cleared.0;
-    hold(repair::repair_replication(ctx, replica, local, upstream).map(Phase::Repairing))?;
-    match source::needs_change(facts, upstream) {
-        true if local.may_still_commit(ctx) => Err(Phase::FencingFormerPrimary),
-        true => Err(Phase::ChangingSource),
-        false => Ok(Attached(server)),
+/// Checks that the channel has the right source, and needs no restart.
+fn attached<'a>(
+    Cleared(server): Cleared<'a>,
+    replica: &mut Replica,
+    local: &LocalState,
+) -> Result<Attached<'a>, Phase<'a>> {
+    let Available { ctx, upstream, .. } = server;
+
+    if let Some(outcome) = repair::repair_replication(ctx, replica, local, upstream) {
+        return Err(Phase::Repairing(outcome));
     }
+    if source::needs_change(server.facts, upstream) {
+        if local.may_still_commit(ctx) {
+            return Err(Phase::FencingFormerPrimary);
+        }
+        return Err(Phase::ChangingSource);
+    }
+
+    Ok(Attached(server))
 }
 
+/// Checks that the channel acknowledges if it should, delivers transactions and reports no error.
 fn replicating<'a>(
     Attached(server): Attached<'a>,
     replica: &mut Replica,
     local: &LocalState,
 ) -> Result<Replicating<'a>, Phase<'a>> {
     let Available { ctx, upstream, .. } = server;
-    hold(acks::reconcile(ctx).map(Phase::EnablingAcks))?;
     let growth = &local.receiver.growth;
-    hold(stale_connection::reconnect(ctx, &mut replica.silence, growth, upstream.primary).map(Phase::Reconnecting))?;
-    hold(errors::report(ctx, replica, upstream).map(Phase::Broken))?;
-    Ok(Replicating(server))
-}
 
-/// Ends the checks in `phase`, if there is one.
-fn hold(phase: Option<Phase<'_>>) -> Result<(), Phase<'_>> {
-    phase.map_or(Ok(()), Err)
+    if let Some(outcome) = acks::reconcile(ctx) {
+        return Err(Phase::EnablingAcks(outcome));
+    }
+    if let Some(outcome) = stale_connection::reconnect(ctx, &mut replica.silence, growth, upstream.primary) {
+        return Err(Phase::Reconnecting(outcome));
+    }
+    if let Some(outcome) = errors::report(ctx, replica, upstream) {
+        return Err(Phase::Broken(outcome));
+    }
+
+    Ok(Replicating(server))
 }

@@ -27,8 +27,10 @@ pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval and timeout of the checks for a primary's return while its lease runs out. The vote waits for the last one.
 const RETURN_INTERVAL: Duration = Duration::from_millis(100);
 
-/// For this long after a false alarm, the IO thread is stopped only after a silence of this many heartbeats.
+/// How long [`SILENCE_AFTER_FALSE_ALARM`] applies after a false alarm.
 const FALSE_ALARM_MEMORY: Duration = Duration::from_secs(15);
+
+/// After a false alarm, the IO thread is stopped only after a silence of this many heartbeats.
 const SILENCE_AFTER_FALSE_ALARM: u32 = 5;
 
 /// Like [`check_primary`], but without a ZooKeeper session. If the dead host also ran the ZooKeeper leader, electing a
@@ -42,13 +44,19 @@ pub(crate) fn without_session(ctx: &Context<'_>, replica: &mut Replica, local: &
     let Session::Lost { .. } = ctx.view.snapshot.session else {
         return None;
     };
+
     let is_registered = ctx
         .agent(ctx.me())
         .is_some_and(|agent| agent.instance == ctx.view.config.instance);
-    let too_late = ctx.now >= ctx.lease_over_at() && local.receiver.reachability.is_none_or(|early| !early.unreachable);
-    if !is_registered || too_late || ctx.writable() || ctx.lease().is_some() {
+    if !is_registered || ctx.writable() || ctx.lease().is_some() {
         return None;
     }
+
+    let has_stopped_early = local.receiver.reachability.is_some_and(|checks| checks.unreachable);
+    if ctx.now >= ctx.lease_over_at() && !has_stopped_early {
+        return None;
+    }
+
     check_primary(ctx, replica, local)
 }
 
@@ -61,39 +69,41 @@ pub(super) fn check_primary(ctx: &Context<'_>, replica: &mut Replica, local: &mu
         local.receiver.reachability = None;
         return None;
     };
-    let stopped = ctx
-        .facts()?
-        .channel
-        .as_ref()
-        .is_none_or(|channel| channel.io == IoThread::No);
-    // An old renewal that only becomes visible after a reconnect must not reset the state.
-    let previous = local
-        .receiver
-        .reachability
-        .filter(|early| early.lease == lease.version || (early.unreachable && stopped));
-    if stopped && previous.is_none_or(|early| !early.unreachable) {
-        return None; // we did not stop it
+
+    let channel = ctx.facts()?.channel.as_ref();
+    let io_is_stopped = channel.is_none_or(|channel| channel.io == IoThread::No);
+    let stopped_by_us = local.receiver.reachability.is_some_and(|checks| checks.unreachable);
+    if io_is_stopped && !stopped_by_us {
+        return None;
     }
-    let due = ReachabilityChecks {
-        lease: lease.version,
-        asked: ctx.now,
-        missed: 0,
-        unreachable: false,
-        without_session: has_no_session(ctx),
+
+    let checks = match local.receiver.reachability {
+        Some(checks) if checks.lease == lease.version => checks,
+        // An old renewal that only becomes visible after a reconnect must not reset the state.
+        Some(checks) if io_is_stopped => ReachabilityChecks {
+            lease: lease.version,
+            ..checks
+        },
+        _ => ReachabilityChecks {
+            lease: lease.version,
+            asked: ctx.now,
+            missed: 0,
+            unreachable: false,
+            without_session: has_no_session(ctx),
+        },
     };
-    local.receiver.reachability = Some(ReachabilityChecks {
-        lease: lease.version,
-        ..previous.unwrap_or(due)
-    });
+    local.receiver.reachability = Some(checks);
+
     let name = &lease.record.name;
     match probe_state(ctx, &mut local.receiver)? {
-        ProbeState::Unreachable if !stopped => Some(stopped_early(name).mysql(MysqlAction::StopIo)),
-        ProbeState::Unreachable => while_stopped(ctx, replica, local, name),
+        ProbeState::Unreachable if io_is_stopped => while_stopped(ctx, replica, local, name),
+        ProbeState::Unreachable => Some(stopped_early(name).mysql(MysqlAction::StopIo)),
         ProbeState::Inconclusive => Some(probing(ctx, lease)),
         ProbeState::Idle => None,
         ProbeState::Due { missed } => {
-            let early = local.receiver.reachability.as_mut()?;
-            (early.asked, early.missed) = (ctx.now, missed);
+            let checks = local.receiver.reachability.as_mut()?;
+            checks.asked = ctx.now;
+            checks.missed = missed;
             reach(ctx, name, probing(ctx, lease))
         }
         ProbeState::Pending => reach(ctx, name, probing(ctx, lease)),
@@ -110,10 +120,10 @@ fn has_no_session(ctx: &Context<'_>) -> bool {
 /// Otherwise ZooKeeper may be the cause of the silence, and the stricter checks of `without_session` apply. A brief
 /// network fault would else cost a healthy primary its acknowledgements (simulation seed 504397).
 fn would_have_seen_renewal(ctx: &Context<'_>) -> bool {
-    let renewed = ctx.lease_node().map(|lease| lease.first_seen);
-    ctx.connected()
-        .zip(renewed)
-        .is_some_and(|((since, _), renewed)| since <= renewed)
+    let Some((connected_at, _)) = ctx.connected() else {
+        return false;
+    };
+    ctx.lease_node().is_some_and(|lease| connected_at <= lease.first_seen)
 }
 
 /// The result of the reachability checks on the primary's host.
@@ -133,93 +143,131 @@ enum ProbeState {
     Pending,
 }
 
+/// Evaluates the last reachability check, and records if it shows that the primary is unreachable. Returns `None` if
+/// no checks are under way.
 fn probe_state(ctx: &Context<'_>, receiver: &mut Receiver) -> Option<ProbeState> {
-    let grew = receiver.growth.grew();
-    let early = receiver.reachability.as_mut()?;
-    if early.unreachable {
+    let thresholds = thresholds(ctx, receiver);
+    let last_received = receiver.growth.grew();
+    let checks = receiver.reachability.as_mut()?;
+    if checks.unreachable {
         return Some(ProbeState::Unreachable);
     }
-    let (silence, misses) = if would_have_seen_renewal(ctx) { (1, 1) } else { (2, 2) };
-    let had_false_alarm = receiver
-        .false_alarm
-        .is_some_and(|at| ctx.now.since(at) < FALSE_ALARM_MEMORY);
-    let silence = if had_false_alarm {
-        SILENCE_AFTER_FALSE_ALARM
-    } else {
-        silence
-    };
-    let next_check = |at: Moment, missed| {
-        if ctx.now < at + PROBE_INTERVAL {
-            ProbeState::Idle
-        } else {
-            ProbeState::Due { missed }
-        }
-    };
-    let failed = match ctx.attempts(MysqlKind::Reach).since(early.asked).result() {
+
+    let failed_at = match ctx.attempts(MysqlKind::Reach).since(checks.asked).result() {
         None => return Some(ProbeState::Pending),
-        Some(Ok(at)) => return Some(next_check(at, 0)),
+        Some(Ok(reached_at)) => return Some(state_of_live_host(ctx, reached_at)),
         Some(Err(failure)) => failure.at,
     };
-    let recent = grew.is_some_and(|grew| ctx.now.since(grew) < ctx.primary_intervals().heartbeat() * silence);
-    if !recent && early.missed + 1 >= misses {
-        // The next check follows the stop at once. A primary that is back has little time left without acknowledgements.
-        (early.unreachable, early.without_session, early.asked) = (true, has_no_session(ctx), ctx.now);
+
+    let missed = checks.missed + 1;
+    let is_silent = last_received.is_none_or(|at| ctx.now.since(at) >= thresholds.silence);
+    if is_silent && missed >= thresholds.failed_checks {
+        checks.unreachable = true;
+        checks.without_session = has_no_session(ctx);
+        // The next check follows the stop at once. A primary that is back has little time left without
+        // acknowledgements.
+        checks.asked = ctx.now;
         return Some(ProbeState::Unreachable);
     }
-    Some(match grew.is_some_and(|grew| grew > failed) {
-        // Transactions arrived after the failed check, so the host is alive.
-        true => next_check(failed, 0),
-        false if early.missed + 1 < misses => ProbeState::Due {
-            missed: early.missed + 1,
-        },
-        false => ProbeState::Inconclusive,
-    })
+
+    let received_after_failure = last_received.is_some_and(|at| at > failed_at);
+    if received_after_failure {
+        Some(state_of_live_host(ctx, failed_at))
+    } else if missed < thresholds.failed_checks {
+        Some(ProbeState::Due { missed })
+    } else {
+        Some(ProbeState::Inconclusive)
+    }
 }
 
-/// The IO thread was stopped early. Replication resumes when the primary's host answers again, unless we can expect to
-/// see a renewal instead. The host may have been briefly unreachable just as the ensemble returned, and its agent may
-/// be the last to reconnect (simulation seed 21007386). Without a session, this applies only to a stop made without
-/// one. A candidate never gets here, because the leader may rely on its stop
-/// (`docs/internals/hazards.md#3-stale-votes`).
+/// The primary counts as unreachable once both of these are reached.
+struct Thresholds {
+    /// For how long no transaction has arrived.
+    silence: Duration,
+    /// How many consecutive checks have failed.
+    failed_checks: u32,
+}
+
+/// Returns the thresholds, which are higher if we may have missed a renewal or have recently raised a false alarm.
+fn thresholds(ctx: &Context<'_>, receiver: &Receiver) -> Thresholds {
+    let heartbeat = ctx.primary_intervals().heartbeat();
+    let mut thresholds = if would_have_seen_renewal(ctx) {
+        Thresholds {
+            silence: heartbeat,
+            failed_checks: 1,
+        }
+    } else {
+        Thresholds {
+            silence: heartbeat * 2,
+            failed_checks: 2,
+        }
+    };
+
+    if let Some(false_alarm) = receiver.false_alarm
+        && ctx.now.since(false_alarm) < FALSE_ALARM_MEMORY
+    {
+        thresholds.silence = heartbeat * SILENCE_AFTER_FALSE_ALARM;
+    }
+    thresholds
+}
+
+/// Returns the state for a host that is known to be alive, and whose last check ended at `checked_at`.
+fn state_of_live_host(ctx: &Context<'_>, checked_at: Moment) -> ProbeState {
+    if ctx.now < checked_at + PROBE_INTERVAL {
+        ProbeState::Idle
+    } else {
+        ProbeState::Due { missed: 0 }
+    }
+}
+
+/// Keeps checking the primary's host after the IO thread was stopped early.
+///
+/// Replication resumes when the host answers again, unless we can expect to see a renewal instead. The host may have
+/// been briefly unreachable just as the ensemble returned, and its agent may be the last to reconnect (simulation seed
+/// 21007386). Without a session, replication resumes only if it was also stopped without one. A candidate never gets
+/// here, because the election leader may rely on its stop (`docs/internals/hazards.md#3-stale-votes`).
 ///
 /// In either case, a host that answers again gets time to renew its lease before an election starts.
 fn while_stopped(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState, name: &str) -> Option<Outcome> {
-    let early = local.receiver.reachability.as_mut()?;
-    let stays_stopped = if has_no_session(ctx) {
-        !early.without_session
+    let checks = local.receiver.reachability.as_mut()?;
+    let may_resume = if has_no_session(ctx) {
+        checks.without_session
     } else {
-        would_have_seen_renewal(ctx)
+        !would_have_seen_renewal(ctx)
     };
-    let (interval, limit) = match stays_stopped {
-        true => (RETURN_INTERVAL, RETURN_INTERVAL),
-        false => (PROBE_INTERVAL, CONNECT_TIMEOUT),
-    };
-    match ctx.attempts(MysqlKind::Reach).since(early.asked).result() {
-        Some(Ok(at)) => {
-            local.receiver.primary_returned = Some(at);
-            return if stays_stopped {
-                Some(stopped_early(name))
-            } else {
-                resume(ctx, replica, local)
-            };
+    let interval = if may_resume { PROBE_INTERVAL } else { RETURN_INTERVAL };
+    let timeout = if may_resume { CONNECT_TIMEOUT } else { RETURN_INTERVAL };
+
+    let attempts = ctx.attempts(MysqlKind::Reach).since(checks.asked);
+    if let Some(reached_at) = attempts.succeeded_at() {
+        local.receiver.primary_returned = Some(reached_at);
+        if may_resume {
+            return resume(ctx, replica, local);
         }
-        Some(Err(_)) if ctx.now < early.asked + interval => return Some(stopped_early(name)),
-        Some(Err(_)) => early.asked = ctx.now,
-        None => {}
+        return Some(stopped_early(name));
     }
-    // A frozen host accepts connections too.
-    let address = ctx.topology()?.record.members.get(name)?.address.clone();
-    Some(stopped_early(name).mysql(MysqlAction::Reach {
-        address,
-        limit,
+
+    if attempts.failure().is_some() {
+        if ctx.now < checks.asked + interval {
+            return Some(stopped_early(name));
+        }
+        checks.asked = ctx.now;
+    }
+
+    let check = MysqlAction::Reach {
+        address: ctx.topology()?.record.members.get(name)?.address.clone(),
+        limit: timeout,
+        // A frozen host accepts connections too.
         greeting: true,
         tries: Tries::One,
-    }))
+    };
+    Some(stopped_early(name).mysql(check))
 }
 
 /// Adds a reachability check of this member's host to `outcome`.
 fn reach(ctx: &Context<'_>, name: &str, outcome: Outcome) -> Option<Outcome> {
     let address = ctx.topology()?.record.members.get(name)?.address.clone();
+
     // A slow greeting alone may come from load. With a silent agent too, the whole host is probably frozen.
     let greeting = is_overdue(ctx, ctx.lease_node()?);
     Some(outcome.mysql(MysqlAction::Reach {
@@ -233,9 +281,12 @@ fn reach(ctx: &Context<'_>, name: &str, outcome: Outcome) -> Option<Outcome> {
 /// Returns true if we have been connected for long enough to see a renewal, and have seen none. We may have had to
 /// reconnect first, because our ZooKeeper server froze together with the primary.
 fn is_overdue(ctx: &Context<'_>, lease: &Versioned<Lease>) -> bool {
-    let limit = ctx.primary_intervals().renew() + ctx.view.config.op_timeout;
-    ctx.connected()
-        .is_some_and(|(since, _)| ctx.now.since(since.max(lease.first_seen)) > limit)
+    let Some((connected_at, _)) = ctx.connected() else {
+        return false;
+    };
+
+    let waiting_since = connected_at.max(lease.first_seen);
+    ctx.now.since(waiting_since) > ctx.primary_intervals().renew() + ctx.view.config.op_timeout
 }
 
 /// Reports a probe of the primary. With a short lease TTL, probing starts before the next renewal is even due, so it
@@ -248,6 +299,7 @@ fn probing(ctx: &Context<'_>, lease: &Versioned<Lease>) -> Outcome {
             .urgent()
             .routine();
     }
+
     let text = format!("no recent lease renewal seen from {name}; checking that it is reachable");
     Outcome::wait(Role::Replica, Reason::Replicating, text).urgent()
 }
@@ -265,32 +317,34 @@ fn stopped_early(name: &str) -> Outcome {
 fn resume(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState) -> Option<Outcome> {
     let primary = &ctx.others_master()?.record;
     local.receiver.reachability = None;
+
     let text = format!("{} is reachable again; resuming replication", primary.name);
-    Some(source::change(
-        ctx,
-        replica,
-        &Upstream::direct(primary),
-        Reason::Replicating,
-        text,
-    ))
+    let upstream = Upstream::direct(primary);
+    Some(source::change(ctx, replica, &upstream, Reason::Replicating, text))
 }
 
 /// Returns the primary's lease if little more than the failsafe window remains of it and this agent could vote.
 fn ageing_lease<'a>(ctx: &Context<'a>, epochs: &Epochs) -> Option<&'a Versioned<Lease>> {
-    ctx.member()?;
+    if ctx.member().is_none() || !ctx.healthy() {
+        return None;
+    }
+
     let epoch = ctx.topology()?.record.epoch;
     let master = &ctx.others_master()?.record;
     let lease = ctx.lease_node()?;
     let record = &lease.record;
     let is_current = record.name == master.name && record.epoch == epoch && master.epoch == epoch;
-    if !is_current || record.released || record.paused.is_some() || record.failsafe_window_ms == 0 || !ctx.healthy() {
+    let failsafe_applies = !record.released && record.paused.is_none() && record.failsafe_window_ms > 0;
+    if !is_current || !failsafe_applies {
         return None;
     }
-    // Do not stop replicating while the promotion policy forbids an election (`policy`).
+
+    // Do not stop replicating while the promotion policy forbids an election.
     if policy::promotion_blocker(ctx, epochs).is_some() {
         return None;
     }
-    let threshold =
-        Duration::from_millis(record.ttl_ms.saturating_sub(record.failsafe_window_ms)).saturating_sub(CONNECT_TIMEOUT);
-    (ctx.now >= lease.first_seen + threshold).then_some(lease)
+
+    let ttl_before_window = Duration::from_millis(record.ttl_ms.saturating_sub(record.failsafe_window_ms));
+    let first_check_at = lease.first_seen + ttl_before_window.saturating_sub(CONNECT_TIMEOUT);
+    (ctx.now >= first_check_at).then_some(lease)
 }

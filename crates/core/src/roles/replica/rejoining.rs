@@ -12,12 +12,13 @@ use crate::eligibility::filters;
 use crate::local_state::LocalState;
 use crate::message::describe_errant;
 use crate::model::action::{MysqlAction, MysqlKind};
-use crate::model::facts::{Channel, IoThread};
+use crate::model::facts::IoThread;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::Role;
 use crate::model::rejoin::{Policy, RejoinRequest};
 use crate::model::results::Enabling;
+use crate::model::time::Moment;
 use crate::records::topology;
 use crate::recovery::clone;
 use crate::recovery::preconditions::{self, PendingClone};
@@ -33,16 +34,21 @@ const PROOF_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) fn due_clone<'a>(server: Available<'a>, local: &LocalState) -> Option<PendingClone<'a>> {
     let ctx = server.ctx;
     let pending = preconditions::pending_clone(ctx)?;
+    if stale_request(server).is_some() {
+        return Some(pending);
+    }
+    if preconditions::clone_blocker(ctx, &pending).is_some() || local.may_still_commit(ctx) {
+        return None;
+    }
+
     // Let rule `Diverged` report the errant transactions first, once they have been saved if possible.
     let errant = &ctx.view.server.errant;
     let reported = local
         .diverged
         .as_ref()
         .is_some_and(|diverged| diverged.extra == *errant && diverged.reported);
-    let is_ready = preconditions::clone_blocker(ctx, &pending).is_none()
-        && !local.may_still_commit(ctx)
-        && (errant.is_empty() || reported || ctx.is_detached());
-    (is_ready || stale_request(server).is_some()).then_some(pending)
+    let is_ready = errant.is_empty() || reported || ctx.is_detached();
+    is_ready.then_some(pending)
 }
 
 /// Starts a clone, after this server has left the sync set.
@@ -53,6 +59,7 @@ pub(super) fn start_clone(server: Available<'_>, local: &mut LocalState, pending
     if let Some(request) = stale_request(server) {
         return cancel(request);
     }
+
     if preconditions::may_receive(facts) || ctx.actions().enabling != Enabling::No {
         let text = "preparing to clone: stopping the IO thread and semi-sync";
         return clone::waiting(text).mysql(MysqlAction::StopIo).urgent();
@@ -65,7 +72,9 @@ pub(super) fn start_clone(server: Available<'_>, local: &mut LocalState, pending
             "preparing to clone: waiting to leave the sync set (one session timeout plus two heartbeats)",
         );
     }
-    match preconditions::donor(ctx, pending.from, clone::failed_donor(ctx, local.cloning.as_ref())) {
+
+    let donor_to_avoid = clone::failed_donor(ctx, local.cloning.as_ref());
+    match preconditions::donor(ctx, pending.from, donor_to_avoid) {
         Err(reason) => clone::waiting(reason.context("cannot clone yet")),
         Ok(donor) => clone::start(ctx, &mut local.cloning, &donor, pending.operation, pending.from),
     }
@@ -74,10 +83,8 @@ pub(super) fn start_clone(server: Available<'_>, local: &mut LocalState, pending
 /// Returns a request from an earlier epoch. No data has been dropped for it yet.
 fn stale_request(server: Available<'_>) -> Option<&RejoinRequest> {
     let request = server.ctx.view.server.rejoin.as_ref()?;
-    request
-        .epoch
-        .is_some_and(|epoch| epoch != server.topology.epoch)
-        .then_some(request)
+    let is_stale = request.epoch.is_some_and(|epoch| epoch != server.topology.epoch);
+    is_stale.then_some(request)
 }
 
 fn cancel(request: &RejoinRequest) -> Outcome {
@@ -86,15 +93,13 @@ fn cancel(request: &RejoinRequest) -> Outcome {
     clone::finish(&request.operation, Reason::WaitingForRejoin, detail)
 }
 
-/// Returns the plain `rejoin` to carry out or to cancel now. The last step of a clone is one too.
+/// Returns the `rejoin` request without `--clone` to carry out or to cancel now. A clone also ends with such a request.
 pub(super) fn due_request<'a>(server: Available<'a>, local: &LocalState) -> Option<&'a RejoinRequest> {
-    let request = server
-        .ctx
-        .view
-        .server
-        .rejoin
-        .as_ref()
-        .filter(|request| !request.clone)?;
+    let request = server.ctx.view.server.rejoin.as_ref()?;
+    if request.clone {
+        return None;
+    }
+
     let is_fenced = !server.facts.writable() && !local.may_still_commit(server.ctx);
     (is_fenced || stale_request(server).is_some()).then_some(request)
 }
@@ -106,75 +111,97 @@ pub(super) fn rejoin(
     local: &LocalState,
     request: &RejoinRequest,
 ) -> Outcome {
-    let Available {
-        ctx,
-        facts,
-        topology,
-        upstream,
-    } = server;
+    let Available { ctx, upstream, .. } = server;
     if stale_request(server).is_some() {
         return cancel(request);
     }
+
     let asked = *replica.rejoining.get_or_insert(ctx.now);
-    let errant = &ctx.view.server.errant;
-    let channel = facts
-        .channel
-        .as_ref()
-        .filter(|channel| channel.source == upstream.address);
-    let end = |reason: Reason, detail: Message| clone::finish(&request.operation, reason, detail);
-    if let Some(why) = channel.and_then(errors::describe_purged) {
-        return end(Reason::Diverged, why);
+    if let Some(why) = server.upstream_channel().and_then(errors::describe_purged) {
+        return clone::finish(&request.operation, Reason::Diverged, why);
     }
-    // The next probe would flag the filters again, while the operator believed the server eligible.
-    let filters = facts
-        .channel
-        .as_ref()
-        .map(|channel| channel.filters.join(", "))
-        .filter(|filters| !filters.is_empty());
-    let shared = filters::shared(ctx).join(", ");
-    if let Some(filters) = filters.filter(|filters| request.data_complete && *filters != shared)
-        // An earlier reading may predate their removal.
-        && ctx.facts_at() >= Some(asked)
+    if request.data_complete
+        && let Some(why) = remaining_filters(server, asked)
     {
-        let hint = "remove the filters, then run 'mysql-ha-agent rejoin --data-complete'";
-        return end(
-            Reason::Diverged,
-            Message::new(format!("replication filters are still set ({filters})")).with_hint(hint),
-        );
+        return clone::finish(&request.operation, Reason::Diverged, why);
     }
-    let result = ctx.attempts(MysqlKind::Replicate).since(asked).result();
-    if let Some(Ok(_)) = result {
-        if !errant.is_empty() {
-            let (errant, name) = (describe_errant(errant), &upstream.primary.name);
-            let hint = "run 'mysql-ha-agent rejoin --clone' to discard this server's data and rebuild it";
-            return end(
-                Reason::Diverged,
-                Message::new(format!("this server stays read-only: {errant} not on {name}")).with_hint(hint),
-            );
+
+    let attempts = ctx.attempts(MysqlKind::Replicate).since(asked);
+    if attempts.succeeded_at().is_some() {
+        if let Some(why) = divergence(server, local) {
+            return clone::finish(&request.operation, Reason::Diverged, why);
         }
-        if let Some(why) = local.eligibility.skipped_transactions() {
-            return end(Reason::Diverged, why);
-        }
-        // Running threads do not show whether they skip transactions. A long download is not awaited.
-        let is_proven = facts.received().contains(&topology.durability.floor) || ctx.now.since(asked) > PROOF_TIMEOUT;
-        if is_proven && channel.is_some_and(|channel| channel.io == IoThread::Yes && channel.sql_running) {
-            return end(
-                Reason::Replicating,
-                format!("replicating from {}", upstream.name).into(),
-            );
+        if has_rejoined(server, asked) {
+            let detail = format!("replicating from {}", upstream.name);
+            return clone::finish(&request.operation, Reason::Replicating, detail);
         }
     }
-    // Thread errors from before the change refer to the previous source.
-    let error = match result {
+
+    keep_connecting(server, replica, request, asked)
+}
+
+/// Describes the replication filters that contradict a `rejoin --data-complete` which began at `asked`. The next probe
+/// would flag them again, while the operator believed the server eligible.
+fn remaining_filters(server: Available<'_>, asked: Moment) -> Option<Message> {
+    // An earlier reading may predate their removal.
+    if server.ctx.facts_at() < Some(asked) {
+        return None;
+    }
+
+    let filters = server.facts.channel.as_ref()?.filters.join(", ");
+    let shared_filters = filters::shared(server.ctx).join(", ");
+    if filters.is_empty() || filters == shared_filters {
+        return None;
+    }
+
+    let hint = "remove the filters, then run 'mysql-ha-agent rejoin --data-complete'";
+    Some(Message::new(format!("replication filters are still set ({filters})")).with_hint(hint))
+}
+
+/// Describes the errant or skipped transactions that make a `rejoin` fail, if there are any.
+fn divergence(server: Available<'_>, local: &LocalState) -> Option<Message> {
+    let errant = &server.ctx.view.server.errant;
+    if errant.is_empty() {
+        return local.eligibility.skipped_transactions();
+    }
+
+    let errant = describe_errant(errant);
+    let name = &server.upstream.primary.name;
+    let hint = "run 'mysql-ha-agent rejoin --clone' to discard this server's data and rebuild it";
+    Some(Message::new(format!("this server stays read-only: {errant} not on {name}")).with_hint(hint))
+}
+
+/// Returns whether the `rejoin` that began at `asked` can report success.
+fn has_rejoined(server: Available<'_>, asked: Moment) -> bool {
+    let is_running = server
+        .upstream_channel()
+        .is_some_and(|channel| channel.io == IoThread::Yes && channel.sql_running);
+
+    // Running threads do not show whether they skip transactions, so wait for the floor to arrive. A long download is
+    // not awaited.
+    let has_floor = server.facts.received().contains(&server.topology.durability.floor);
+    let has_waited_enough = server.ctx.now.since(asked) > PROOF_TIMEOUT;
+    is_running && (has_floor || has_waited_enough)
+}
+
+/// Keeps changing the source for a `rejoin` that began at `asked`, and reports failure after [`CONNECT_TIMEOUT`].
+fn keep_connecting(server: Available<'_>, replica: &mut Replica, request: &RejoinRequest, asked: Moment) -> Outcome {
+    let Available { ctx, upstream, .. } = server;
+    let attempts = ctx.attempts(MysqlKind::Replicate).since(asked);
+    let error = match attempts.result() {
         Some(Err(failure)) => Some(failure.why.clone()),
-        Some(Ok(_)) => channel.and_then(|channel| errors::describe(channel, upstream)),
+        Some(Ok(_)) => server
+            .upstream_channel()
+            .and_then(|channel| errors::describe(channel, upstream)),
+        // Thread errors from before the change refer to the previous source.
         None => None,
     };
-    if result.is_some() && ctx.now.since(asked) > CONNECT_TIMEOUT {
+
+    if attempts.has_returned() && ctx.now.since(asked) > CONNECT_TIMEOUT {
         let why = error.unwrap_or_else(|| "replication is not running, and MySQL reports no error".into());
         let seconds = CONNECT_TIMEOUT.as_secs();
         let detail = why.context(format!("not replicating from {} after {seconds} s", upstream.name));
-        return end(Reason::ReplicationBroken, detail);
+        return clone::finish(&request.operation, Reason::ReplicationBroken, detail);
     }
 
     let step = format!("changing the replication source to {}", upstream.name);
@@ -182,33 +209,36 @@ pub(super) fn rejoin(
         Some(why) => why.context(step),
         None => Message::new(step),
     };
-    let due = result.is_none() || source::is_due(ctx, replica, upstream, retry::CHANGE_SOURCE);
-    match due {
-        true => source::change(ctx, replica, upstream, Reason::Repointing, text),
-        false => Outcome::wait(Role::Replica, Reason::Repointing, text),
+    if attempts.has_returned() && !source::is_due(ctx, replica, upstream, retry::CHANGE_SOURCE) {
+        return Outcome::wait(Role::Replica, Reason::Repointing, text);
     }
+
+    source::change(ctx, replica, upstream, Reason::Repointing, text)
 }
 
 /// Returns whether a returning server waits for `rejoin`, under `rejoin.policy: manual`. Running replicas, and the old
 /// primary after a switchover, still change their source automatically.
 pub(super) fn needs_request(server: Available<'_>, replica: &Replica, local: &LocalState) -> bool {
-    let Available {
-        ctx, facts, upstream, ..
-    } = server;
-    if ctx.view.config.rejoin != Policy::Manual || !source::needs_change(facts, upstream) || local.may_still_commit(ctx)
-    {
+    let Available { ctx, facts, .. } = server;
+    if ctx.view.config.rejoin != Policy::Manual {
         return false;
     }
-    let ran = replica
+    if !source::needs_change(facts, server.upstream) || local.may_still_commit(ctx) {
+        return false;
+    }
+
+    let has_replicated = replica
         .source_change
         .as_ref()
-        .is_some_and(|attempt| attempt.ran && attempt.incarnation == facts.incarnation);
-    let running = facts
+        .is_some_and(|change| change.ran && change.incarnation == facts.incarnation);
+    let has_running_thread = facts
         .channel
         .as_ref()
         .is_some_and(|channel| channel.io != IoThread::No || channel.sql_running);
-    let switched = ctx.view.server.fence.completed() == Some(Reason::Switchover) || local.switchover.active.is_some();
-    !(ran || running || switched)
+    let has_switched_over =
+        ctx.view.server.fence.completed() == Some(Reason::Switchover) || local.switchover.active.is_some();
+
+    !has_replicated && !has_running_thread && !has_switched_over
 }
 
 pub(super) fn await_request(upstream: &Upstream<'_>) -> Outcome {
@@ -219,27 +249,30 @@ pub(super) fn await_request(upstream: &Upstream<'_>) -> Outcome {
 
 /// Returns whether this server must join the cluster before the agent changes its replication.
 pub(super) fn is_non_member(ctx: &Context<'_>) -> bool {
-    // A clone waits for the later phases to save and report errant transactions. One by policy also has them found.
-    let has_extra = || topology::unpublished_gtids(ctx).is_some_and(|extra| !extra.is_empty());
-    let awaits_report = |clone: PendingClone<'_>| !ctx.view.server.errant.is_empty() || (!clone.manual && has_extra());
-    ctx.member().is_none() && !preconditions::pending_clone(ctx).is_some_and(awaits_report)
+    if ctx.member().is_some() {
+        return false;
+    }
+    let Some(clone) = preconditions::pending_clone(ctx) else {
+        return true;
+    };
+
+    // A clone waits until errant transactions have been saved and reported, so the server must reach the later phases
+    // that do this. An automatic clone also relies on those phases to find such transactions.
+    let has_errant = !ctx.view.server.errant.is_empty();
+    let needs_comparison = !clone.manual && topology::unpublished_gtids(ctx).is_some_and(|extra| !extra.is_empty());
+    !has_errant && !needs_comparison
 }
 
 /// Reports how a server that is not a member can join.
 pub(super) fn report_non_member(server: Available<'_>) -> Outcome {
-    let Available {
-        ctx,
-        facts,
-        topology,
-        upstream,
-    } = server;
-    let receives = |channel: &Channel| channel.source == upstream.address && channel.io != IoThread::No;
-    let recorded = topology.members.contains_key(ctx.me());
-    let problem = match recorded {
-        true => "this server's server_uuid has changed (new data directory or lost auto.cnf)",
-        false => "this server is not a cluster member",
+    let Available { ctx, upstream, .. } = server;
+    let problem = if server.topology.members.contains_key(ctx.me()) {
+        "this server's server_uuid has changed (new data directory or lost auto.cnf)"
+    } else {
+        "this server is not a cluster member"
     };
-    let text = if facts.channel.as_ref().is_some_and(receives) {
+
+    let text = if server.is_receiving() {
         let role = if upstream.is_direct() {
             "its source"
         } else {

@@ -13,6 +13,7 @@ use crate::hooks::pre_promote;
 use crate::local_state::LocalState;
 use crate::model::action::{Action, MysqlAction, MysqlKind};
 use crate::model::facts::{IoThread, ServerFacts};
+use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{Handover, MemberState, Role};
@@ -39,6 +40,7 @@ pub(super) fn attach(server: Available<'_>, replica: &mut Replica, local: &Local
         upstream,
         ..
     } = server;
+
     let is_old_primary = local.switchover.is_handing_over(ctx.now);
     if is_old_primary && topology.primary.is_none() && enough_others(ctx, &upstream.primary.name) {
         let text = format!("switchover: waiting for {} to become writable", upstream.primary.name);
@@ -57,25 +59,27 @@ pub(super) fn attach(server: Available<'_>, replica: &mut Replica, local: &Local
         text = text.and(failure.why.clone().context("the last attempt failed"));
     }
 
-    if let Some(resubmit) = must_resubmit(ctx, replica, upstream.address, MysqlKind::Replicate) {
-        let outcome = Outcome::wait(Role::Replica, Reason::Repointing, text).urgent();
-        return if resubmit {
-            outcome.mysql(change_action(ctx, upstream))
-        } else {
-            outcome
-        };
+    match change_status(ctx, replica, upstream.address, MysqlKind::Replicate) {
+        ChangeStatus::Due => change(ctx, replica, upstream, Reason::Repointing, text),
+        ChangeStatus::Pending => Outcome::wait(Role::Replica, Reason::Repointing, text)
+            .mysql(change_action(ctx, upstream))
+            .urgent(),
+        ChangeStatus::BackingOff => Outcome::wait(Role::Replica, Reason::Repointing, text).urgent(),
     }
-    change(ctx, replica, upstream, Reason::Repointing, text)
 }
 
+/// Returns whether replication from `upstream` must be configured or started.
 pub(super) fn needs_change(facts: &ServerFacts, upstream: &Upstream<'_>) -> bool {
+    // The change also lifts our fence, now that the role is known.
     if facts.offline_mode {
-        return true; // lift our fence now that the role is known
+        return true;
     }
+
     let Some(channel) = &facts.channel else { return true };
     if channel.source != upstream.address || !channel.auto_position {
         return true;
     }
+
     // Rule `RepairReplication` handles threads that failed in this incarnation. A running applier's last error is
     // obsolete.
     let broken = (!channel.sql_running && !channel.sql_error.is_empty()) || channel.is_purged();
@@ -97,40 +101,68 @@ pub(super) fn change(
         .urgent()
 }
 
+/// Returns the action that checks for errant transactions, and then starts replication from `upstream`.
 fn change_action(ctx: &Context<'_>, upstream: &Upstream<'_>) -> MysqlAction {
-    // The claim recorded the winner's executed set as the floor, so a voter need not ask the winner for it. Any other
-    // server does, which also verifies the primary's identity (`docs/internals/benchmarks.md#round-trips`).
-    let topology = ctx.topology().filter(|_| ctx.own_locks().next().is_some());
-    let floor = topology
-        .map(|topology| topology.record.durability.floor.clone())
-        .unwrap_or_default();
-    // The leader of a standby will receive whatever the source has.
-    let source = ctx.standby().and(ctx.view.server.remote.head.as_ref());
     MysqlAction::Replicate {
         address: upstream.primary.address.clone(),
         server_uuid: upstream.primary.server_uuid.clone(),
         via: (!upstream.is_direct()).then(|| upstream.address.to_owned()),
-        known: source.map_or(floor.clone(), |source| floor.union(&source.executed)),
+        known: known_on_primary(ctx),
         acknowledge: acks::allowed(ctx) && acks::announced(ctx),
     }
 }
 
-/// Returns whether a recent attempt must be resubmitted, or `None` if there was none. A busy executor drops actions,
-/// and commits may be waiting for this one.
-fn must_resubmit(ctx: &Context<'_>, replica: &Replica, source: &str, kind: MysqlKind) -> Option<bool> {
-    let attempt = replica
-        .source_change
-        .as_ref()
-        .filter(|attempt| attempt.source == source)?;
-    (!retry::CHANGE_SOURCE.is_due(attempt.at, ctx.now)).then(|| ctx.attempts(kind).returned_at() < Some(attempt.at))
+/// Returns the GTIDs that count as present on the primary without asking it.
+fn known_on_primary(ctx: &Context<'_>) -> GtidSet {
+    let mut known = GtidSet::new();
+
+    // The claim recorded the winner's executed set as the floor, so a voter need not ask the winner for it. Any other
+    // server does, which also verifies the primary's identity (`docs/internals/benchmarks.md#round-trips`).
+    let has_voted = ctx.own_locks().next().is_some();
+    if has_voted && let Some(topology) = ctx.topology() {
+        known = topology.record.durability.floor.clone();
+    }
+
+    // The standby leader will receive whatever its source has.
+    if ctx.standby().is_some()
+        && let Some(source) = &ctx.view.server.remote.head
+    {
+        known = known.union(&source.executed);
+    }
+    known
+}
+
+/// Where the attempts to change to a source stand.
+enum ChangeStatus {
+    /// There is no recent attempt, so a new one may start.
+    Due,
+    /// A recent attempt has not returned, and must be submitted again. A busy executor drops actions, and commits may
+    /// be waiting for this one.
+    Pending,
+    /// A recent attempt has returned, and the next is not due yet.
+    BackingOff,
+}
+
+/// Returns the status of the change to the address `source`, which an action of this `kind` carries out.
+fn change_status(ctx: &Context<'_>, replica: &Replica, source: &str, kind: MysqlKind) -> ChangeStatus {
+    let Some(attempt) = replica.last_change_to(source) else {
+        return ChangeStatus::Due;
+    };
+    if retry::CHANGE_SOURCE.is_due(attempt.at, ctx.now) {
+        return ChangeStatus::Due;
+    }
+
+    let has_returned = ctx.attempts(kind).returned_at() >= Some(attempt.at);
+    if has_returned {
+        ChangeStatus::BackingOff
+    } else {
+        ChangeStatus::Pending
+    }
 }
 
 /// Returns whether `retry` allows another attempt to start replication from `upstream`.
 pub(super) fn is_due(ctx: &Context<'_>, replica: &Replica, upstream: &Upstream<'_>, retry: Retry) -> bool {
-    let attempt = replica
-        .source_change
-        .as_ref()
-        .filter(|attempt| attempt.source == upstream.address);
+    let attempt = replica.last_change_to(upstream.address);
     attempt.is_none_or(|attempt| ctx.now > retry.due_at(attempt.at))
 }
 
@@ -138,6 +170,7 @@ pub(super) fn is_due(ctx: &Context<'_>, replica: &Replica, upstream: &Upstream<'
 pub(crate) fn pending_handover<'a>(ctx: &Context<'a>, switchover: &Switchover) -> Option<&'a Handover> {
     let topology = ctx.topology()?;
     let handover = topology.record.handover.as_ref()?;
+
     let until = match switchover.source_of(handover) {
         Some(active) => active.deadline,
         None => pre_promote::held_until(topology, &handover.operation)?,
@@ -175,42 +208,62 @@ fn connect_to_target(
     local: &LocalState,
     handover: &Handover,
 ) -> Option<MysqlAction> {
-    // No commit waits for a non-sync replica, and a cascade keeps its source.
-    let target = ctx
-        .topology()?
-        .record
-        .members
-        .get(&handover.to)
-        .filter(|_| !non_sync::is_local_outside(ctx))?;
-    let facts = ctx
-        .facts()
-        .filter(|_| ctx.healthy() && ctx.view.server.errant.is_empty() && !ctx.is_detached())?;
+    let target = ctx.topology()?.record.members.get(&handover.to)?;
+    let facts = ctx.facts()?;
+    if !may_connect_early(ctx, facts, handover) {
+        return None;
+    }
+
+    let channel = facts.channel.as_ref();
+    let is_connected = channel.is_some_and(|channel| channel.source == target.address && channel.io != IoThread::No);
+    let has_until = channel.is_some_and(|channel| channel.until);
+    if is_connected || has_until {
+        return None;
+    }
+
     let is_old_primary = local.switchover.source_of(handover).is_some();
-    if is_old_primary && enough_others(ctx, &handover.to) {
+    if is_old_primary && (enough_others(ctx, &handover.to) || is_announcing_acks(ctx)) {
         return None;
     }
-    // Skip a replica's stopped channel, which is deliberate or broken. The old primary's is only a leftover. A server
-    // with more than the final set needs the regular errant transaction check.
-    let may_connect = match &facts.channel {
-        Some(channel) if channel.source == target.address && channel.io != IoThread::No => return None,
-        Some(channel) if channel.until => false,
-        Some(channel) => is_old_primary || (channel.io != IoThread::No && channel.sql_running && channel.auto_position),
-        None => is_old_primary,
-    };
-    let recent = must_resubmit(ctx, replica, &target.address, MysqlKind::ReplicateFromTarget);
-    let waits = recent == Some(false) || (is_old_primary && is_announcing_acks(ctx));
-    if !may_connect || waits || ctx.own_locks().next().is_some() || !handover.final_set.contains(&facts.received()) {
+
+    // A replica's channel is stopped deliberately or is broken. The old primary's stopped channel is only a leftover.
+    let is_replicating =
+        channel.is_some_and(|channel| channel.io != IoThread::No && channel.sql_running && channel.auto_position);
+    if !is_old_primary && !is_replicating {
         return None;
     }
-    if recent.is_none() {
-        replica.source_change = Some(SourceChange::new(&target.address, &facts.incarnation, ctx.now));
+
+    match change_status(ctx, replica, &target.address, MysqlKind::ReplicateFromTarget) {
+        ChangeStatus::Due => {
+            replica.source_change = Some(SourceChange::new(&target.address, &facts.incarnation, ctx.now));
+        }
+        ChangeStatus::Pending => {}
+        ChangeStatus::BackingOff => return None,
     }
+
     Some(MysqlAction::ReplicateFromTarget {
         address: target.address.clone(),
         server_uuid: target.server_uuid.clone(),
         final_set: handover.final_set.clone(),
         acknowledge: acks::allowed(ctx) && acks::announced(ctx),
     })
+}
+
+/// Returns whether this server may replicate from the target of `handover` before the target is promoted.
+fn may_connect_early(ctx: &Context<'_>, facts: &ServerFacts, handover: &Handover) -> bool {
+    // No commit waits for a non-sync replica, and a cascade keeps its source.
+    if non_sync::is_local_outside(ctx) {
+        return false;
+    }
+
+    let has_diverged = !ctx.view.server.errant.is_empty() || ctx.is_detached();
+    let has_voted = ctx.own_locks().next().is_some();
+    if !ctx.healthy() || has_diverged || has_voted {
+        return false;
+    }
+
+    // A server with more than the final set needs the regular errant transaction check.
+    handover.final_set.contains(&facts.received())
 }
 
 /// Returns true while the record that announces our semi-sync is being published.
@@ -224,17 +277,19 @@ fn is_announcing_acks(ctx: &Context<'_>) -> bool {
     within_timeout && acks::allowed(ctx) && !acks::announced(ctx)
 }
 
-/// Whether enough servers besides us can acknowledge the first write of `primary`.
+/// Returns whether enough servers besides us can acknowledge the first write of `primary`.
 fn enough_others(ctx: &Context<'_>, primary: &str) -> bool {
     let Some(topology) = ctx.topology().map(|topology| &topology.record) else {
         return false;
     };
+
     let is_readable = |name: &str| {
         topology
             .members
             .get(name)
             .is_some_and(|member| member.state == MemberState::Read)
     };
+
     let mut others = rehearsals::allowed_replicas(&ctx.view.snapshot, primary);
     others.retain(|agent| agent.name != ctx.me() && is_readable(&agent.name));
     topology.durability.is_enough(others.len())

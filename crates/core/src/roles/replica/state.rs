@@ -24,6 +24,19 @@ pub(crate) struct Replica {
     pub(super) silence: Option<Silence>,
 }
 
+impl Replica {
+    /// Returns whether replication from `source` was seen running in this incarnation of the local server.
+    pub(super) fn has_replicated_from(&self, source: &str, incarnation: &str) -> bool {
+        self.last_change_to(source)
+            .is_some_and(|change| change.ran && change.incarnation == incarnation)
+    }
+
+    /// Returns the last attempt to change the source, if it was to the address `source`.
+    pub(super) fn last_change_to(&self, source: &str) -> Option<&SourceChange> {
+        self.source_change.as_ref().filter(|change| change.source == source)
+    }
+}
+
 /// A period in which the primary awaits an acknowledgement of transactions that do not arrive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Silence {
@@ -33,11 +46,13 @@ pub(super) struct Silence {
     pub(super) phase: Phase,
 }
 
+/// What the replica is doing about a [`Silence`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
     /// Checking that the primary is reachable. `was_down` means that a check has failed.
     Checking { due: Moment, was_down: bool },
-    /// This happens once, because a new connection can be silent too while the source searches its binary log.
+    /// Restarting the IO thread. This happens only once, because a new connection can be silent too while the source
+    /// searches its binary log.
     Reconnecting { since: Moment },
 }
 
@@ -61,11 +76,6 @@ impl SourceChange {
             at,
             ran: false,
         }
-    }
-
-    /// Returns whether replication from `source` was seen running in this incarnation.
-    pub(super) fn ran_from(&self, source: &str, incarnation: &str) -> bool {
-        self.ran && self.source == source && self.incarnation == incarnation
     }
 }
 

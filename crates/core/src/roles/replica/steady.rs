@@ -27,8 +27,11 @@ use crate::switchover::Switchover;
 /// (`docs/internals/hazards.md#3-stale-votes`).
 pub(super) fn withdraw_vote(ctx: &Context<'_>) -> Option<Outcome> {
     let version = ctx.topology()?.version;
-    ctx.own_locks()
-        .find(|(_, lock)| lock.record.topology_version >= version)?;
+    let could_count = ctx.own_locks().any(|(_, lock)| lock.record.topology_version >= version);
+    if !could_count {
+        return None;
+    }
+
     let ops = quorum::withdraw_ops(ctx)?;
     let text = "the election is over; withdrawing this server's vote";
     Some(
@@ -41,11 +44,16 @@ pub(super) fn withdraw_vote(ctx: &Context<'_>) -> Option<Outcome> {
 /// Disconnects the old primary's clients after a switchover. Repeats until it runs, since a busy executor drops
 /// actions.
 pub(super) fn disconnect_clients(ctx: &Context<'_>, switchover: &mut Switchover) -> Option<Outcome> {
-    let asked = switchover.demoted_at.filter(|_| ctx.healthy())?;
+    if !ctx.healthy() {
+        return None;
+    }
+
+    let asked = switchover.demoted_at?;
     if ctx.attempts(MysqlKind::DisconnectClients).since(asked).has_returned() {
         switchover.demoted_at = None;
         return None;
     }
+
     let text = "switchover: closing client connections on the old primary";
     Some(
         Outcome::wait(Role::Replica, Reason::Switchover, text)
@@ -57,6 +65,7 @@ pub(super) fn disconnect_clients(ctx: &Context<'_>, switchover: &mut Switchover)
 /// Reports that the local server is down or not responding, and starts it if a fence has stopped it.
 pub(super) fn await_server(ctx: &Context<'_>, local: &mut LocalState) -> Ruling {
     try_rule!(Rule::StartAsReplica, restart::as_replica(ctx, &mut local.restart));
+
     let text = match &ctx.view.server.health {
         _ if ctx.exited() => restart::describe_exit(ctx),
         Health::Failed { why, .. } | Health::Unreachable { why } => why.clone(),
@@ -70,22 +79,20 @@ pub(super) fn maintain(replicating: Replicating<'_>, replica: &mut Replica, loca
     let Available {
         ctx, facts, upstream, ..
     } = replicating.server();
+
     // An outdated change of source may still be running. Its result must not look like an operator's change.
     let is_changing = ctx.actions().running.is_some_and(MysqlKind::restarts_replication);
-    if !is_changing
-        && !replica
-            .source_change
-            .as_ref()
-            .is_some_and(|attempt| attempt.ran_from(upstream.address, &facts.incarnation))
-    {
+    if !is_changing && !replica.has_replicated_from(upstream.address, &facts.incarnation) {
         // Replication has run, so a later stop of both threads in this incarnation is deliberate.
         replica.source_change = Some(SourceChange {
             ran: true,
             ..SourceChange::new(upstream.address, &facts.incarnation, ctx.now)
         });
     }
+
     // It no longer matters that this incarnation was once writable.
     local.writable_incarnation = None;
+
     let rule = match upstream.bypass {
         None => Rule::SteadyReplica,
         Some(Bypass::Refused(_)) => Rule::RefuseSource,
@@ -107,8 +114,10 @@ fn status(upstream: &Upstream<'_>) -> Outcome {
 /// Commits this server's no-ops on the primary, or on the source of a standby.
 pub(super) fn reconcile_no_ops(replicating: Replicating<'_>) -> Option<MysqlAction> {
     let Available { ctx, upstream, .. } = replicating.server();
-    ctx.standby()
-        .map_or_else(|| no_ops::reconcile(ctx, upstream.primary), |link| reconcile(ctx, link))
+    match ctx.standby() {
+        Some(link) => reconcile(ctx, link),
+        None => no_ops::reconcile(ctx, upstream.primary),
+    }
 }
 
 /// Rotates the binary log of a switchover's target.
@@ -116,11 +125,15 @@ pub(super) fn prepare_switchover(replicating: Replicating<'_>) -> Option<MysqlAc
     is_switchover_target(replicating.server().ctx).then_some(MysqlAction::FlushBinaryLog)
 }
 
-/// Makes a member restart read-only, unless it is in maintenance. So too for any server that has replaced a member.
+/// Returns the action that makes the server start read-only, if that is not persisted yet. This applies to a member
+/// outside maintenance, and to any server that has replaced a member.
 pub(super) fn persist_read_only(ctx: &Context<'_>) -> Option<MysqlAction> {
-    let is_ours = ctx.member().is_some() && ctx.view.snapshot.planned_maintenance(ctx.me()).is_none();
-    let may_change = (is_ours || replaced::is_local(ctx)) && ctx.healthy();
-    (may_change && !ctx.facts()?.persisted_read_only).then_some(MysqlAction::PersistReadOnly)
+    if !ctx.healthy() || ctx.facts()?.persisted_read_only {
+        return None;
+    }
+
+    let is_managed = ctx.member().is_some() && ctx.view.snapshot.planned_maintenance(ctx.me()).is_none();
+    (is_managed || replaced::is_local(ctx)).then_some(MysqlAction::PersistReadOnly)
 }
 
 /// Switches the channel to the configured replication account, or to its rotated password. A sync set member
@@ -128,16 +141,20 @@ pub(super) fn persist_read_only(ctx: &Context<'_>) -> Option<MysqlAction> {
 /// fails, the channel is left unchanged.
 fn change_account(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<'_>) -> Option<Outcome> {
     let channel = ctx.channel()?;
-    let configured_user = &ctx.view.config.replication_user;
-    let attempts = ctx.attempts(MysqlKind::Replicate);
-    let failed = attempts.failure();
-    let is_rotating = ctx.view.server.is_switching_secrets();
-    let is_current = !is_rotating && (configured_user.is_empty() || channel.user == *configured_user);
-    if is_current || channel.io != IoThread::Yes || !channel.sql_running {
+    if channel.io != IoThread::Yes || !channel.sql_running {
         return None;
     }
+
+    let configured_user = &ctx.view.config.replication_user;
+    let has_wrong_user = !configured_user.is_empty() && channel.user != *configured_user;
+    let is_rotating = ctx.view.server.is_switching_secrets();
+    if !has_wrong_user && !is_rotating {
+        return None;
+    }
+
+    let attempts = ctx.attempts(MysqlKind::Replicate);
     let status = format!("replicating from {}", upstream.name);
-    let text = match failed {
+    let text = match attempts.failure() {
         Some(failure) => failure
             .why
             .clone()
@@ -145,12 +162,17 @@ fn change_account(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<
         None if is_rotating => format!("{status}, reconnecting with the new secrets").into(),
         None => format!("{status}, switching to account '{configured_user}'").into(),
     };
-    // Keep the executor free during a switchover to this server.
-    if (failed.is_some() && !attempts.is_due(retry::CHANGE_ACCOUNT)) || is_switchover_target(ctx) {
-        return failed
-            .is_some()
-            .then(|| Outcome::wait(Role::Replica, Reason::Replicating, text));
+
+    // Keep the executor free during a switchover to this server. An earlier failure is still reported.
+    let is_postponed = is_switchover_target(ctx);
+    let has_failed = attempts.failure().is_some();
+    if has_failed && (is_postponed || !attempts.is_due(retry::CHANGE_ACCOUNT)) {
+        return Some(Outcome::wait(Role::Replica, Reason::Replicating, text));
     }
+    if is_postponed {
+        return None;
+    }
+
     Some(source::change(ctx, replica, upstream, Reason::Replicating, text))
 }
 
@@ -160,6 +182,7 @@ fn is_switchover_target(ctx: &Context<'_>) -> bool {
     let Some(request) = ctx.view.snapshot.switchover.present() else {
         return false;
     };
+
     let prepared = ctx
         .attempts(MysqlKind::FlushBinaryLog)
         .since(request.first_seen)
