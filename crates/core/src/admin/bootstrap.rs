@@ -20,7 +20,7 @@ use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::message::Message;
 use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
-use crate::model::records::{AgentRecord, Durability, DurabilityMode, MemberState, Mode, ServerRecord, Topology};
+use crate::model::records::{AgentRecord, Durability, DurabilityMode, MemberState, Mode, Topology};
 use crate::model::snapshot::{ClusterSnapshot, Node};
 use crate::model::time::Wall;
 use crate::model::voting::VotingRules;
@@ -36,75 +36,18 @@ pub fn first(
     facts: &ServerFacts,
     since: Wall,
 ) -> Result<Topology, Message> {
-    match &snapshot.topology {
-        Node::Absent => {}
-        Node::Present(seen) => {
-            let primary = seen.record.primary.as_deref().unwrap_or("none");
-            return Err(Message::new(format!("the cluster already exists (primary: {primary})"))
-                .with_hint("mysql-ha-agent status"));
-        }
-        Node::Unreadable { why, .. } => {
-            return Err(why.clone().context("the topology znode exists but is unreadable"));
-        }
-    }
-    if let Node::Unreadable { why, .. } = &snapshot.lease {
-        return Err(why
-            .clone()
-            .context("cannot read the lease znode")
-            .with_hint("delete it once no server is writable"));
-    }
+    check_znodes(snapshot)?;
     let own = findings::agent(snapshot, &candidate.name)?;
-    if own
-        .server
-        .as_ref()
-        .is_none_or(|server| server.server_uuid != facts.server_uuid)
-    {
-        return Err(Message::new("the agent with this name is not monitoring this server")
-            .with_hint("check that 'name' is unique"));
-    }
-    if let Some(why) = problems::dump(own) {
-        return Err(why.clone());
-    }
-    if candidate.mode == Mode::Observe {
-        return Err("failover.mode is observe, so this agent cannot promote its server".into());
-    }
-    if candidate.priority == 0 || own.manually_fenced || snapshot.pause.present().is_some() {
-        return Err(Message::new(
-            "this server cannot be promoted: failover.priority is 0, the server is manually fenced, or failover is \
-             paused",
-        ));
-    }
-    if let Some(lease) = snapshot
-        .lease
-        .record()
-        .filter(|lease| lease.writes_enabled && !lease.released && lease.name != candidate.name)
-    {
-        return Err(Message::new(format!(
-            "{} has not released its lease and may still be writable",
-            lease.name
-        ))
-        .with_hint(format!("start the agent on {}, or run 'bootstrap' there", lease.name)));
-    }
-    if let Some(channel) = facts.channel.as_ref().filter(|channel| channel.io == IoThread::Yes) {
-        return Err(Message::new(format!(
-            "this server replicates from {}, which is still running",
-            channel.source
-        )));
-    }
-    let mut others = snapshot
-        .agents
-        .values()
-        .map(|seen| &seen.record)
-        .filter(|agent| agent.name != candidate.name);
-    let blocker = others.find_map(|agent| bootstrap_blocker(snapshot, agent, facts));
-    if let Some(why) = blocker.or_else(|| left_behind(snapshot, facts)) {
-        return Err(why);
-    }
+    check_promotable(candidate, own, snapshot, facts)?;
+    check_other_servers(&candidate.name, snapshot, facts)?;
+    check_has_watermark(snapshot, facts)?;
+
     let member = new_member(&candidate.address, &facts.server_uuid, MemberState::Read);
     let members = BTreeMap::from([(candidate.name.clone(), member)]);
     // Never reuse an epoch if the cluster ran before. The claim increments it again.
     let epoch = snapshot.lease.record().map_or(0, |lease| lease.epoch + 1);
-    let durability = alone(candidate, own, facts);
+    let durability = initial_durability(candidate, own, facts);
+
     let topology = Topology::initial(
         &candidate.cluster,
         epoch,
@@ -120,71 +63,154 @@ pub fn first(
     })
 }
 
+/// Checks that `topology` does not exist, and that any `lease` is readable.
+fn check_znodes(snapshot: &ClusterSnapshot) -> Result<(), Message> {
+    match &snapshot.topology {
+        Node::Absent => {}
+        Node::Present(topology) => {
+            let primary = topology.record.primary.as_deref().unwrap_or("none");
+            let problem = format!("the cluster already exists (primary: {primary})");
+            return Err(Message::new(problem).with_hint("mysql-ha-agent status"));
+        }
+        Node::Unreadable { why, .. } => {
+            return Err(why.clone().context("the topology znode exists but is unreadable"));
+        }
+    }
+
+    if let Node::Unreadable { why, .. } = &snapshot.lease {
+        let problem = why.clone().context("cannot read the lease znode");
+        return Err(problem.with_hint("delete it once no server is writable"));
+    }
+    Ok(())
+}
+
+/// Checks that the candidate's agent, whose record is `own`, monitors this server and may promote it.
+fn check_promotable(
+    candidate: &NodeConfig,
+    own: &AgentRecord,
+    snapshot: &ClusterSnapshot,
+    facts: &ServerFacts,
+) -> Result<(), Message> {
+    let monitors_this_server = own
+        .server
+        .as_ref()
+        .is_some_and(|server| server.server_uuid == facts.server_uuid);
+    if !monitors_this_server {
+        return Err(Message::new("the agent with this name is not monitoring this server")
+            .with_hint("check that 'name' is unique"));
+    }
+    if let Some(why) = problems::dump(own) {
+        return Err(why.clone());
+    }
+
+    if candidate.mode == Mode::Observe {
+        return Err("failover.mode is observe, so this agent cannot promote its server".into());
+    }
+    if candidate.priority == 0 || own.manually_fenced || snapshot.pause.present().is_some() {
+        return Err(Message::new(
+            "this server cannot be promoted: failover.priority is 0, the server is manually fenced, or failover is \
+             paused",
+        ));
+    }
+    Ok(())
+}
+
+/// Checks that no other server may be writable, is a running source, or has transactions that this one lacks.
+fn check_other_servers(me: &str, snapshot: &ClusterSnapshot, facts: &ServerFacts) -> Result<(), Message> {
+    if let Some(lease) = snapshot.lease.record()
+        && lease.writes_enabled
+        && !lease.released
+        && lease.name != me
+    {
+        let holder = &lease.name;
+        let problem = format!("{holder} has not released its lease and may still be writable");
+        return Err(Message::new(problem).with_hint(format!("start the agent on {holder}, or run 'bootstrap' there")));
+    }
+
+    if let Some(channel) = &facts.channel
+        && channel.io == IoThread::Yes
+    {
+        return Err(format!("this server replicates from {}, which is still running", channel.source).into());
+    }
+
+    for agent in snapshot.agents.values() {
+        if agent.record.name != me
+            && let Some(why) = bootstrap_blocker(snapshot, &agent.record, facts)
+        {
+            return Err(why);
+        }
+    }
+    Ok(())
+}
+
 /// Returns why another member prevents the bootstrap, if it does.
 pub(crate) fn bootstrap_blocker(
     snapshot: &ClusterSnapshot,
     agent: &AgentRecord,
     facts: &ServerFacts,
 ) -> Option<Message> {
-    let Some(server): Option<&ServerRecord> = agent.server.as_ref() else {
-        return Some(
-            Message::new(format!("the agent on {} has not reached its server yet", agent.name))
-                .with_hint("wait, or stop that agent"),
-        );
+    let name = &agent.name;
+    let Some(server) = &agent.server else {
+        let problem = format!("the agent on {name} has not reached its server yet");
+        return Some(Message::new(problem).with_hint("wait, or stop that agent"));
     };
-    if let Some(source) = server.source.as_ref().filter(|source| source.io_running) {
-        let ours = source.server_uuid.as_deref() == Some(facts.server_uuid.as_str());
+
+    if let Some(source) = &server.source
+        && source.io_running
+    {
+        let source_uuid = source.server_uuid.as_deref();
+        let replicates_from_us = source_uuid == Some(facts.server_uuid.as_str());
         // The agent of a cascade's source is checked too.
-        let cascades =
-            non_sync::source_uuid(snapshot, agent).is_some_and(|uuid| source.server_uuid.as_deref() == Some(uuid));
-        if !ours && !cascades {
-            return Some(Message::new(format!(
-                "{} replicates from {}, which is still running",
-                agent.name, source.address
-            )));
+        let is_cascading = non_sync::source_uuid(snapshot, agent).is_some_and(|uuid| source_uuid == Some(uuid));
+        if !replicates_from_us && !is_cascading {
+            return Some(format!("{name} replicates from {}, which is still running", source.address).into());
         }
     }
+
     if server.writable {
-        return Some(
-            Message::new(format!("{} is writable", agent.name))
-                .with_hint(format!("make {} read-only, or use it as the primary", agent.name)),
-        );
+        let hint = format!("make {name} read-only, or use it as the primary");
+        return Some(Message::new(format!("{name} is writable")).with_hint(hint));
     }
-    let more = server.received().subtract(&facts.received());
-    (!more.is_empty()).then(|| {
-        let name = &agent.name;
-        let count = more.count();
-        Message::new(format!(
-            "{name} has {count} transaction(s) that this server lacks ({more})"
-        ))
-        .with_hint(format!("run 'bootstrap' on {name}, or rebuild {name}"))
-    })
+
+    let lacking = server.received().subtract(&facts.received());
+    if !lacking.is_empty() {
+        let count = lacking.count();
+        let problem = format!("{name} has {count} transaction(s) that this server lacks ({lacking})");
+        return Some(Message::new(problem).with_hint(format!("run 'bootstrap' on {name}, or rebuild {name}")));
+    }
+    None
 }
 
-/// Returns an error message if this server lacks part of the last lease's watermark.
-fn left_behind(snapshot: &ClusterSnapshot, facts: &ServerFacts) -> Option<Message> {
-    let lease = snapshot.lease.record()?;
+/// Checks that this server has received the whole watermark of the last lease, if there is one.
+fn check_has_watermark(snapshot: &ClusterSnapshot, facts: &ServerFacts) -> Result<(), Message> {
+    let Some(lease) = snapshot.lease.record() else {
+        return Ok(());
+    };
     let lacking = lease.watermark.subtract(&facts.received());
-    (!lacking.is_empty()).then(|| {
-        let name = &lease.name;
-        let count = lacking.count();
-        Message::new(format!(
-            "this server lacks {count} transaction(s) acknowledged by the last primary, {name} ({lacking})"
-        ))
-        .with_hint(format!(
-            "run 'bootstrap' on a host that has them, such as {name}; if they are permanently lost, delete the \
-             cluster's lease znode and retry here"
-        ))
-    })
+    if lacking.is_empty() {
+        return Ok(());
+    }
+
+    let name = &lease.name;
+    let count = lacking.count();
+    let problem =
+        format!("this server lacks {count} transaction(s) acknowledged by the last primary, {name} ({lacking})");
+    let hint = format!(
+        "run 'bootstrap' on a host that has them, such as {name}; if they are permanently lost, delete the \
+         cluster's lease znode and retry here"
+    );
+    Err(Message::new(problem).with_hint(hint))
 }
 
 /// Returns the initial durability record: an empty sync set, and this server's current incarnation.
-fn alone(candidate: &NodeConfig, own: &AgentRecord, facts: &ServerFacts) -> Durability {
+fn initial_durability(candidate: &NodeConfig, own: &AgentRecord, facts: &ServerFacts) -> Durability {
+    // No replica can acknowledge yet, so a lossless cluster starts degraded.
     let lossless = candidate.durability == DurabilityMode::Lossless;
     let mut durability = Durability {
         degraded: lossless,
         ..Durability::without_members(candidate.durability_settings())
     };
+
     let incarnation = own
         .server
         .as_ref()

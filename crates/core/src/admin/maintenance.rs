@@ -14,7 +14,9 @@ use crate::model::action::{Op, Path, Purpose, Record};
 use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
-use crate::model::records::{AgentRecord, IneligibleKind, Maintenance, MemberState, Mode, Role, Topology};
+use crate::model::records::{
+    AgentRecord, IneligibleKind, Maintenance, MemberState, Mode, Role, ServerRecord, Topology,
+};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::model::voting::VotingRules;
 use crate::records::topology;
@@ -26,35 +28,33 @@ pub(crate) fn describe(name: &str, entry: &Maintenance) -> Message {
     if entry.restore.is_some() {
         return findings::restore(name, entry.restore.as_ref());
     }
+
+    let since = &entry.at.0;
     if entry.stopping.is_some() {
-        return format!(
-            "out of service since its shutdown at {}; it returns when mysqld is back",
-            entry.at.0
-        )
-        .into();
+        return format!("out of service since its shutdown at {since}; it returns when mysqld is back").into();
     }
-    let until = entry
-        .until
-        .as_ref()
-        .map(|until| format!(" until {}", until.0))
-        .unwrap_or_default();
+
+    let until = match &entry.until {
+        Some(until) => format!(" until {}", until.0),
+        None => String::new(),
+    };
     let why = if entry.reason.is_empty() {
         String::new()
     } else {
         format!(": {}", entry.reason)
     };
-    Message::new(format!(
-        "in maintenance since {}{until} ({}{why})",
-        entry.at.0, entry.by
-    ))
-    .with_hint(format!("mysql-ha-agent maintenance off {name}"))
+    Message::new(format!("in maintenance since {since}{until} ({}{why})", entry.by))
+        .with_hint(format!("mysql-ha-agent maintenance off {name}"))
 }
 
 /// Returns the operation that sets or removes a member's entry. It fails if any entry has changed since `snapshot`.
 pub fn set(snapshot: &ClusterSnapshot, name: &str, entry: Option<Maintenance>) -> Op {
     let mut entries: BTreeMap<String, Maintenance> = snapshot.maintenance.record().cloned().unwrap_or_default();
-    entries.remove(name);
-    entries.extend(entry.map(|entry| (name.to_owned(), entry)));
+    match entry {
+        Some(entry) => entries.insert(name.to_owned(), entry),
+        None => entries.remove(name),
+    };
+
     Op::put(
         Path::Maintenance,
         Record::Maintenance(entries),
@@ -62,24 +62,37 @@ pub fn set(snapshot: &ClusterSnapshot, name: &str, entry: Option<Maintenance>) -
     )
 }
 
-/// Removes an entry that is over. A member's own agent ends a shutdown, and the primary's ends all others.
+/// Removes the first maintenance entry that this agent should end. `role` is the local server's.
 pub(crate) fn end(ctx: &Context<'_>, role: Role) -> Option<Outcome> {
-    let (snapshot, members) = (&ctx.view.snapshot, &ctx.topology()?.record.members);
-    let is_over = |(name, entry): &(&String, &Maintenance)| {
-        // The fixed format makes the text sort by time.
-        let expired = entry.until.as_ref().is_some_and(|until| ctx.view.wall.0 >= until.0);
-        match &entry.stopping {
-            _ if !members.contains_key(*name) => role == Role::Primary,
-            None => expired && role == Role::Primary,
-            Some(old) => {
-                let restarted = !old.is_empty() && ctx.facts().is_some_and(|facts| facts.incarnation != *old);
-                *name == ctx.me() && ctx.healthy() && (restarted || expired)
-            }
-        }
-    };
-    let (name, _) = snapshot.maintenance.record()?.iter().find(is_over)?;
+    let snapshot = &ctx.view.snapshot;
+    let topology = &ctx.topology()?.record;
+    let entries = snapshot.maintenance.record()?;
+    let (name, _) = entries
+        .iter()
+        .find(|(name, entry)| should_end(ctx, topology, role, name, entry))?;
+
     let outcome = Outcome::wait(role, Reason::Maintenance, format!("ending the maintenance of {name}"));
     Some(outcome.write(Purpose::Maintenance, vec![set(snapshot, name, None)]))
+}
+
+/// Returns whether the `entry` of `name` is over, and it is up to this agent to remove it. A member's own agent ends a
+/// shutdown, and the primary's agent ends all other entries.
+fn should_end(ctx: &Context<'_>, topology: &Topology, role: Role, name: &str, entry: &Maintenance) -> bool {
+    if !topology.members.contains_key(name) {
+        return role == Role::Primary;
+    }
+
+    // The fixed format makes the text sort by time.
+    let has_expired = entry.until.as_ref().is_some_and(|until| ctx.view.wall.0 >= until.0);
+    let Some(stopped_incarnation) = &entry.stopping else {
+        return has_expired && role == Role::Primary;
+    };
+
+    let has_restarted = !stopped_incarnation.is_empty()
+        && ctx
+            .facts()
+            .is_some_and(|facts| facts.incarnation != *stopped_incarnation);
+    name == ctx.me() && ctx.healthy() && (has_restarted || has_expired)
 }
 
 /// Returns `topology`, provided that `name` is a member.
@@ -94,6 +107,7 @@ pub fn topology_with<'a>(snapshot: &'a ClusterSnapshot, name: &str) -> Result<&'
     if topology.members.contains_key(name) {
         return Ok(topology);
     }
+
     let members: Vec<&str> = topology.members.keys().map(String::as_str).collect();
     Err(Message::new(format!("{name} is not a member")).with_hint(format!("name one of {}", members.join(", "))))
 }
@@ -105,104 +119,157 @@ pub enum Needs {
     Commits,
     /// Commits with the configured durability.
     Durability,
-    /// Also a failover.
+    /// Commits with the configured durability, and an automatic failover.
     Failover,
 }
 
 /// Checks that the others could do without `name`, after a switchover if it is the primary.
 ///
 /// # Errors
-/// They could not. The message has a hint.
+/// The others could not provide what `needs` asks for. The message has a hint.
 pub fn check(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result<(), Message> {
     let topology = topology_with(snapshot, name)?;
-    let (primary, source) = (topology.primary.as_ref())
+    let (primary, primary_member) = topology
+        .primary
+        .as_ref()
         .and_then(|primary| topology.members.get_key_value(primary))
         .ok_or_else(|| Message::new("the cluster has no primary").with_hint("mysql-ha-agent status"))?;
-    let observes = |name: &str| {
-        snapshot
-            .agents
-            .get(name)
-            .is_some_and(|agent| agent.record.mode == Mode::Observe)
-    };
-    if observes(name) || observes(primary) {
+
+    if only_observes(snapshot, name) || only_observes(snapshot, primary) {
         return Err("failover.mode is observe, so the agents change nothing".into());
     }
     if name != primary && non_sync::is_outside(snapshot, name) {
         return Ok(());
     }
-    let mut replicas = rehearsals::possible_replicas(snapshot, primary);
-    replicas.retain(|agent| {
-        let replicates = topology::replicates_from(agent, &source.server_uuid) && topology::receives(agent);
+
+    if needs == Needs::Commits && others_may_degrade(snapshot, name) {
+        // A degraded primary evicts nobody, so the member's own agent must confirm that it leaves.
+        findings::agent(snapshot, name).map_err(|absent| absent.context(name))?;
+        return Ok(());
+    }
+
+    let mut agents = rehearsals::possible_replicas(snapshot, primary);
+    agents.retain(|agent| {
+        let replicates = topology::replicates_from(agent, &primary_member.server_uuid) && topology::receives(agent);
         agent.name != name && replicates && !non_sync::is_configured(snapshot, &agent.name)
     });
-    // A switchover uses up one of them.
-    let promoted = usize::from(name == primary);
-    let (durability, remaining) = (&topology.durability, replicas.len().saturating_sub(promoted));
-    let lossless = topology.is_lossless();
-    let may_degrade = snapshot
+    let replicas = OtherReplicas {
+        agents,
+        promoted: usize::from(name == primary),
+    };
+
+    check_durability(snapshot, topology, name, replicas.remaining())?;
+    if needs == Needs::Failover
+        && let Some(why) = failover_obstacle(snapshot, topology, name, &replicas)
+    {
+        return Err(Message::new(format!("no failover would work without {name}: {why}"))
+            .with_hint("add or repair a replica, or accept that with --allow-no-failover"));
+    }
+    Ok(())
+}
+
+/// The replicas that could acknowledge commits while a member is in maintenance.
+struct OtherReplicas<'a> {
+    agents: Vec<&'a AgentRecord>,
+    /// How many of them a switchover promotes first: 1 if that member is the primary, and otherwise 0.
+    promoted: usize,
+}
+
+impl OtherReplicas<'_> {
+    /// Counts those that are still replicas after any switchover.
+    fn remaining(&self) -> usize {
+        self.agents.len().saturating_sub(self.promoted)
+    }
+}
+
+fn only_observes(snapshot: &ClusterSnapshot, name: &str) -> bool {
+    let agent = snapshot.agents.get(name);
+    agent.is_some_and(|agent| agent.record.mode == Mode::Observe)
+}
+
+/// Returns whether every agent but that of `name` is configured to allow degraded durability.
+fn others_may_degrade(snapshot: &ClusterSnapshot, name: &str) -> bool {
+    snapshot
         .agents
         .iter()
-        .all(|(other, agent)| other == name || !agent.record.never_degrades);
-    if needs == Needs::Commits && may_degrade {
-        // A degraded primary evicts nobody, so the member's own agent must confirm that it leaves.
-        return findings::agent(snapshot, name)
-            .map(drop)
-            .map_err(|absent| absent.context(name));
-    }
-    if lossless && !durability.is_enough(remaining) {
-        let first = if may_degrade {
+        .all(|(other, agent)| other == name || !agent.record.never_degrades)
+}
+
+/// Checks that commits would have the configured durability with the replicas `remaining` without `name`.
+fn check_durability(
+    snapshot: &ClusterSnapshot,
+    topology: &Topology,
+    name: &str,
+    remaining: usize,
+) -> Result<(), Message> {
+    let durability = &topology.durability;
+    if topology.is_lossless() && !durability.is_enough(remaining) {
+        let problem = format!(
+            "commits would block without {name}: {remaining} of {} required replicas would remain \
+             (failover.sync_replicas)",
+            durability.ack_count()
+        );
+        let prerequisite = if others_may_degrade(snapshot, name) {
             ""
         } else {
             ", which needs degrade.allow_times above 0"
         };
-        return Err(Message::new(format!(
-            "commits would block without {name}: {remaining} of {} required replicas would remain \
-             (failover.sync_replicas)",
-            durability.ack_count()
-        ))
-        .with_hint(format!(
+        return Err(Message::new(problem).with_hint(format!(
             "add or repair a replica, end another member's maintenance, or do without semi-sync and failover by \
-             adding --allow-degraded{first}"
+             adding --allow-degraded{prerequisite}"
         )));
     }
+
     if durability.degraded {
         return Err(Message::new("durability is degraded").with_hint("try again when semi-sync has resumed"));
     }
-    // A failover ignores the MySQL version of a non-sync member, and of the old primary.
-    let (mut later, vacant) = (
-        snapshot.clone(),
-        Topology {
-            primary: None,
-            ..topology.clone()
-        },
-    );
-    later.agents.remove(name);
-    replicas.retain(|agent| candidates::why_not_chosen(&later, &vacant, &agent.name, false).is_none());
-    let blocks = |agent: &&AgentRecord| agent.never_degrades && !durability.is_enough(remaining.saturating_sub(1));
-    let why = if replicas.len() <= promoted {
-        "no replica would be eligible for promotion"
-    } else if lossless && replicas.iter().any(blocks) {
-        "the next primary would have too few replicas, and degrade.allow_times is 0"
-    } else {
-        return Ok(());
-    };
-    let hint = "add or repair a replica, or accept that with --allow-no-failover";
-    if needs == Needs::Failover {
-        Err(Message::new(format!("no failover would work without {name}: {why}")).with_hint(hint))
-    } else {
-        Ok(())
-    }
+    Ok(())
 }
 
-/// Returns what a member in maintenance has yet to give up, if anything.
+/// Returns why no failover would work while `name` is in maintenance, or `None` if one would.
+fn failover_obstacle(
+    snapshot: &ClusterSnapshot,
+    topology: &Topology,
+    name: &str,
+    replicas: &OtherReplicas<'_>,
+) -> Option<&'static str> {
+    // A failover ignores the MySQL version of a non-sync member, and of the old primary.
+    let mut without_member = snapshot.clone();
+    without_member.agents.remove(name);
+    let without_primary = Topology {
+        primary: None,
+        ..topology.clone()
+    };
+
+    let mut eligible = replicas.agents.clone();
+    eligible
+        .retain(|agent| candidates::why_not_chosen(&without_member, &without_primary, &agent.name, false).is_none());
+    if eligible.len() <= replicas.promoted {
+        return Some("no replica would be eligible for promotion");
+    }
+
+    let replicas_after_failover = replicas.remaining().saturating_sub(1);
+    let would_have_to_degrade = topology.is_lossless() && !topology.durability.is_enough(replicas_after_failover);
+    if would_have_to_degrade && eligible.iter().any(|agent| agent.never_degrades) {
+        return Some("the next primary would have too few replicas, and degrade.allow_times is 0");
+    }
+    None
+}
+
+/// Returns `topology`, or `None` if it is missing or the snapshot is not current.
+fn current_topology(snapshot: &ClusterSnapshot) -> Option<&Topology> {
+    if !snapshot.is_usable() {
+        return None;
+    }
+    snapshot.topology.record()
+}
+
+/// Returns why a member in maintenance is not out of service yet, or `None` once it is.
 pub fn why_not_out(snapshot: &ClusterSnapshot, name: &str) -> Option<Message> {
-    let member = snapshot
-        .topology
-        .record()
-        .and_then(|topology| topology.members.get(name));
-    let Some(member) = member.filter(|_| snapshot.is_usable()) else {
+    let Some(member) = current_topology(snapshot).and_then(|topology| topology.members.get(name)) else {
         return Some("the topology is unavailable".into());
     };
+
     let agent = snapshot.agents.get(name).map(|agent| &agent.record);
     let why = if agent.is_some_and(|agent| !agent.non_sync) {
         Message::new("has not confirmed the request").with_hint("check that its agent is running and up to date")
@@ -221,86 +288,118 @@ pub fn why_not_out(snapshot: &ClusterSnapshot, name: &str) -> Option<Message> {
 
 /// Returns why a member is not back in service after its maintenance. It must have executed `target`.
 pub fn why_not_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) -> Option<Message> {
-    let topology = snapshot.topology.record().filter(|_| snapshot.is_usable());
-    let Some((topology, primary)) = topology.and_then(|topology| Some((topology, topology.primary.as_ref()?))) else {
-        return Some("no primary is known".into());
-    };
-    let agent = match findings::agent(snapshot, name) {
-        Ok(agent) => agent,
-        Err(absent) => return Some(absent.context(name)),
-    };
+    check_back(snapshot, name, target).err()
+}
+
+/// Checks that a member is the primary, or a replica that has caught up with `target` and has its place in the sync
+/// set.
+fn check_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) -> Result<(), Message> {
+    const NO_PRIMARY: &str = "no primary is known";
+
+    let topology = current_topology(snapshot).ok_or(NO_PRIMARY)?;
+    let primary = topology.primary.as_ref().ok_or(NO_PRIMARY)?;
+    let agent = findings::agent(snapshot, name).map_err(|absent| absent.context(name))?;
     if name == primary {
-        return None;
+        return Ok(());
     }
-    let mut damage = agent
-        .server
-        .iter()
-        .filter(|server| server.lacks_rows)
-        .flat_map(|server| &server.ineligible);
-    if let Some(problem) = damage.find(|problem| problem.kind == IneligibleKind::Filters) {
-        return Some(problem.why.clone().context(format!("{name} is not back")));
+
+    let server = check_caught_up(topology, name, agent, target)?;
+
+    let durability = &topology.durability;
+    if durability.degraded && durability.is_enough(count_other_acknowledgers(snapshot, topology, primary)) {
+        return Err("semi-sync has not resumed yet".into());
     }
-    let is_readable = topology
+
+    let is_sync_set_settled = if non_sync::is_listed(snapshot, name) {
+        let vote_counts = topology.standby().is_some() || durability.retains_all(name, &server.incarnation);
+        durability.counts_on(name) && server.acknowledging && vote_counts
+    } else {
+        agent.non_sync || is_left_out_for_its_zone(snapshot, topology, name, agent, primary)
+    };
+    if durability.has_sync_set() && !is_sync_set_settled {
+        return Err(format!("{name} is not in the sync set yet").into());
+    }
+    Ok(())
+}
+
+/// Checks that a replica replicates, has caught up with `target`, and is ready for reads. Returns its server's record.
+fn check_caught_up<'a>(
+    topology: &Topology,
+    name: &str,
+    agent: &'a AgentRecord,
+    target: &GtidSet,
+) -> Result<&'a ServerRecord, Message> {
+    if let Some(server) = &agent.server
+        && server.lacks_rows
+        && let Some(problem) = server
+            .ineligible
+            .iter()
+            .find(|problem| problem.kind == IneligibleKind::Filters)
+    {
+        return Err(problem.why.clone().context(format!("{name} is not back")));
+    }
+
+    let replicates = agent.reason == Reason::Replicating && topology::receives(agent);
+    let server = match &agent.server {
+        Some(server) if replicates => server,
+        _ => return Err(agent.detail.clone().context(format!("{name} is not back yet"))),
+    };
+
+    let is_caught_up = if problems::has(agent, IneligibleKind::SourceDelay) {
+        server.received().contains(target)
+    } else {
+        server.executed.contains(target)
+    };
+    let has_reads = topology
         .members
         .get(name)
-        .is_some_and(|member| member.state == MemberState::Read)
-        || verification::withholds_reads(topology, name);
-    let replicates = agent.reason == Reason::Replicating && topology::receives(agent);
-    let Some(server) = agent.server.as_ref().filter(|_| replicates) else {
-        return Some(agent.detail.clone().context(format!("{name} is not back yet")));
-    };
-    let caught_up = match problems::has(agent, IneligibleKind::SourceDelay) {
-        true => server.received().contains(target),
-        false => server.executed.contains(target),
-    };
-    if !caught_up || !is_readable {
-        let lag = server
-            .lag_ms
-            .map(|lag| format!(", lag {} s", lag / 1000))
-            .unwrap_or_default();
-        return Some(format!("{name} is catching up{lag}").into());
-    }
-    let durability = &topology.durability;
-    let is_counted = if non_sync::is_listed(snapshot, name) {
-        let votes = topology.standby().is_some() || durability.retains_all(name, &server.incarnation);
-        durability.counts_on(name) && server.acknowledging && votes
-    } else {
-        let is_local = agent.zone.is_some()
-            && snapshot
-                .agents
-                .get(primary)
-                .is_some_and(|p| p.record.zone == agent.zone);
-        let is_remote = |other: &String| {
-            snapshot
-                .agents
-                .get(other)
-                .is_some_and(|node| node.record.zone != agent.zone)
+        .is_some_and(|member| member.state == MemberState::Read);
+    let awaits_reads = !has_reads && !verification::withholds_reads(topology, name);
+    if !is_caught_up || awaits_reads {
+        let lag = match server.lag_ms {
+            Some(lag_ms) => format!(", lag {} s", lag_ms / 1000),
+            None => String::new(),
         };
-        let others = count_other_acknowledgers(snapshot, topology, name);
-        // The sync set leaves out the primary's zone while the others suffice.
-        agent.non_sync || (is_local && durability.sync.iter().all(is_remote) && durability.is_enough(others))
-    };
-    if durability.degraded && durability.is_enough(count_other_acknowledgers(snapshot, topology, primary)) {
-        return Some("semi-sync has not resumed yet".into());
+        return Err(format!("{name} is catching up{lag}").into());
     }
-    (durability.has_sync_set() && !is_counted).then(|| format!("{name} is not in the sync set yet").into())
+    Ok(server)
+}
+
+/// Returns whether a replica stays outside the sync set because it is in the primary's zone. The sync set leaves out
+/// that zone while the other zones suffice.
+fn is_left_out_for_its_zone(
+    snapshot: &ClusterSnapshot,
+    topology: &Topology,
+    name: &str,
+    agent: &AgentRecord,
+    primary: &str,
+) -> bool {
+    let primary_zone = snapshot.agents.get(primary).and_then(|node| node.record.zone.as_ref());
+    if agent.zone.is_none() || agent.zone.as_ref() != primary_zone {
+        return false;
+    }
+
+    let durability = &topology.durability;
+    let is_sync_set_elsewhere = durability.sync.iter().all(|member| {
+        let node = snapshot.agents.get(member);
+        node.is_some_and(|node| node.record.zone != agent.zone)
+    });
+    is_sync_set_elsewhere && durability.is_enough(count_other_acknowledgers(snapshot, topology, name))
 }
 
 /// Returns whether a member's agent reports a problem that waiting is unlikely to resolve.
 pub fn needs_operator(snapshot: &ClusterSnapshot, name: &str) -> bool {
-    snapshot
-        .agents
-        .get(name)
-        .map(|agent| &agent.record)
-        .is_some_and(|agent| {
-            let reasons = [
-                Reason::WaitingForRejoin,
-                Reason::Diverged,
-                Reason::ReplicationBroken,
-                Reason::NotMember,
-            ];
-            agent.login_denied
-                || reasons.contains(&agent.reason)
-                || (agent.reason == Reason::Replicating && problems::lacks_data(agent))
-        })
+    let Some(node) = snapshot.agents.get(name) else {
+        return false;
+    };
+    let agent = &node.record;
+    if agent.login_denied {
+        return true;
+    }
+
+    match agent.reason {
+        Reason::WaitingForRejoin | Reason::Diverged | Reason::ReplicationBroken | Reason::NotMember => true,
+        Reason::Replicating => problems::lacks_data(agent),
+        _ => false,
+    }
 }

@@ -26,6 +26,7 @@ pub fn check_removable<'a>(
         return Err(Message::new(format!("the agent on {name} is running"))
             .with_hint("stop the agent and run 'mysql-ha-agent leave' on that host"));
     }
+
     let has_primary = topology.primary.is_some() && topology.handover.is_none() && snapshot.master.present().is_some();
     if !has_primary {
         return Err(
@@ -36,23 +37,29 @@ pub fn check_removable<'a>(
     if topology.primary.as_deref() == Some(name) || topology.last_writer.as_deref() == Some(name) {
         return Err(format!("{name} is the primary").into());
     }
+
     let durability = &topology.durability;
     let in_sync_set = durability.sync.iter().any(|member| member == name);
-    if !topology.is_lossless() || (!in_sync_set && !durability.evicted.contains_key(name)) {
+    let is_evicted = durability.evicted.contains_key(name);
+    let must_drop_users = topology.is_lossless() && (in_sync_set || is_evicted);
+    if !must_drop_users {
         return Ok(None);
     }
-    Err(match dedicated_accounts(topology, &snapshot.agents, name) {
-        Ok(users) if !in_sync_set => return Ok(Some(users)),
-        Ok(_) => Message::new(format!("{name} is still in the sync set")).with_hint(
+
+    let users = dedicated_accounts(topology, &snapshot.agents, name).map_err(|why| {
+        let hint = format!(
+            "bring {name} back and run 'mysql-ha-agent leave' there, or use a separate mysql.replication.user \
+             on each host"
+        );
+        why.context(format!("{name} is in the sync set and cannot be evicted"))
+            .with_hint(hint)
+    })?;
+    if in_sync_set {
+        return Err(Message::new(format!("{name} is still in the sync set")).with_hint(
             "eviction needs enough other replicas that acknowledge writes, so add one if none is left; then try again",
-        ),
-        Err(why) => why
-            .context(format!("{name} is in the sync set and cannot be evicted"))
-            .with_hint(format!(
-                "bring {name} back and run 'mysql-ha-agent leave' there, or use a separate mysql.replication.user \
-                 on each host"
-            )),
-    })
+        ));
+    }
+    Ok(Some(users))
 }
 
 /// Returns whether `name` is absent and in the sync set, and has an account that the primary can lock.
@@ -80,6 +87,7 @@ pub fn may_leave<'a>(me: &str, snapshot: &'a ClusterSnapshot) -> Result<&'a Memb
         .primary
         .as_ref()
         .ok_or_else(|| Message::new("the cluster has no primary").with_hint("mysql-ha-agent status"))?;
+
     if name == me || topology.last_writer.as_deref() == Some(me) {
         return Err(Message::new("this server is the primary")
             .with_hint("start the agent and run 'mysql-ha-agent promote' first"));
@@ -88,12 +96,15 @@ pub fn may_leave<'a>(me: &str, snapshot: &'a ClusterSnapshot) -> Result<&'a Memb
         return Err(Message::new("this cluster is a standby")
             .with_hint(format!("stop mysqld, and run 'mysql-ha-agent remove {me}'")));
     }
-    if topology.handover.is_some() || snapshot.master.record().is_none_or(|master| master.name != *name) {
+
+    let primary_holds_master = snapshot.master.record().is_some_and(|master| master.name == *name);
+    if topology.handover.is_some() || !primary_holds_master {
         return Err(Message::new("a role change is in progress").with_hint("try again when it has finished"));
     }
     if let Some(why) = commits_would_block(me, snapshot) {
         return Err(why);
     }
+
     topology
         .members
         .get(name)
@@ -106,30 +117,35 @@ pub fn commits_would_block(me: &str, snapshot: &ClusterSnapshot) -> Option<Messa
     let topology = snapshot.topology.record()?;
     let durability = &topology.durability;
     let others = count_other_acknowledgers(snapshot, topology, me);
-    (durability.is_enforced() && !durability.is_enough(others)).then(|| {
-        Message::new(format!(
-            "commits would block: {others} semi-sync replicas would remain, {} required (failover.sync_replicas)",
-            durability.ack_count()
-        ))
-        .with_hint(
-            "restore or add a replica; to dissolve the cluster, set failover.durability: async on every host \
-             and reload",
-        )
-    })
+    if !durability.is_enforced() || durability.is_enough(others) {
+        return None;
+    }
+
+    let problem = format!(
+        "commits would block: {others} semi-sync replicas would remain, {} required (failover.sync_replicas)",
+        durability.ack_count()
+    );
+    let hint = "restore or add a replica; to dissolve the cluster, set failover.durability: async on every host \
+                and reload";
+    Some(Message::new(problem).with_hint(hint))
 }
 
 /// Returns the transaction that drops a leaving member. The others must have acknowledged everything in `floor`.
 pub fn leave(topology: &Versioned<Topology>, snapshot: &ClusterSnapshot, name: &str, floor: &GtidSet) -> Write {
     let mut next = topology.record.clone();
+
     // Account locks on that server no longer concern the cluster.
-    next.durability.evicted.retain(|_, locked_on| {
+    for locked_on in next.durability.evicted.values_mut() {
         locked_on.remove(name);
-        !locked_on.is_empty()
-    });
+    }
+    next.durability.evicted.retain(|_, locked_on| !locked_on.is_empty());
+
     next.durability.floor = next.durability.floor.union(floor);
     drop_members(next, topology.version, snapshot, &[name.to_owned()])
 }
 
+/// Returns the transaction that writes `next` without the members `names`. It fails if `topology` is no longer at
+/// `version`, or if the primary's `master` znode has changed.
 fn drop_members(mut next: Topology, version: i32, snapshot: &ClusterSnapshot, names: &[String]) -> Write {
     for name in names {
         next.members.remove(name);
@@ -137,15 +153,17 @@ fn drop_members(mut next: Topology, version: i32, snapshot: &ClusterSnapshot, na
         next.durability.forget(name);
     }
     let mut ops = vec![Op::set_topology(next, version)];
+
     // Delete a stopped agent's node, or the primary would add its host again.
-    let agents = snapshot.agents.iter().filter(|(name, _)| names.contains(name));
-    ops.extend(agents.map(|(name, agent)| Op::Delete(Path::Agent(name.clone()), agent.version)));
-    ops.extend(
-        snapshot
-            .master
-            .present()
-            .map(|master| Op::Check(Path::Master, master.version)),
-    );
+    for (name, agent) in &snapshot.agents {
+        if names.contains(name) {
+            ops.push(Op::Delete(Path::Agent(name.clone()), agent.version));
+        }
+    }
+
+    if let Some(master) = snapshot.master.present() {
+        ops.push(Op::Check(Path::Master, master.version));
+    }
     Write {
         purpose: Purpose::Members,
         ops,

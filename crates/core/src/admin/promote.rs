@@ -16,9 +16,9 @@ use crate::switchover;
 pub struct Options<'a> {
     /// The server to promote. `None` selects the best candidate.
     pub target: Option<&'a str>,
-    /// `--allow-data-loss`.
+    /// `--allow-data-loss`: promote even if acknowledged writes could be lost.
     pub force: bool,
-    /// `--allow-newer`.
+    /// `--allow-newer`: promote even a server whose MySQL version is too new for the other members.
     pub allow_newer: bool,
 }
 
@@ -36,62 +36,85 @@ pub fn switchover_target(ctx: &Context<'_>, topology: &Topology, options: Option
     if options.force {
         return Err(Message::new("a switchover is possible without data loss").with_hint("omit --allow-data-loss"));
     }
-    let must_wait = |name: &str| match switchover::obstacle(ctx, topology, name, options.allow_newer) {
-        Some(obstacle) if !obstacle.transient => Err(obstacle.why),
-        obstacle => Ok(obstacle.is_some()),
-    };
+
     if let Some(name) = options.target {
-        return must_wait(name).map(|_| name.to_owned());
-    }
-    let rank = |name: &String| {
-        let agent = ctx
-            .agent(name)
-            .filter(|_| only_by_name(&ctx.view.snapshot, name).is_none())?;
-        let lag = agent
-            .server
-            .as_ref()?
-            .lag_ms
-            .map_or(Duration::MAX, Duration::from_millis);
-        // The heartbeat age and received set of a caught-up replica only reflect when it last published.
-        let lag = if lag <= switchover::max_target_lag(ctx) {
-            Duration::ZERO
-        } else {
-            lag
+        return match switchover::obstacle(ctx, topology, name, options.allow_newer) {
+            Some(obstacle) if !obstacle.transient => Err(obstacle.why),
+            _ => Ok(name.to_owned()),
         };
-        Some((must_wait(name).ok()?, lag, Reverse(agent.priority), name.clone()))
-    };
-    let best = topology.members.keys().filter_map(rank).min();
-    best.map(|(.., name)| name)
-        .ok_or_else(|| "no replica can be promoted".into())
+    }
+
+    let ranks = topology
+        .members
+        .keys()
+        .filter_map(|name| rank_target(ctx, topology, name, options));
+    let best = ranks.min().ok_or("no replica can be promoted")?;
+    Ok(best.name)
+}
+
+/// Orders the possible targets of a switchover, best first. Each field outranks those after it.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct TargetRank {
+    has_transient_obstacle: bool,
+    lag: Duration,
+    priority: Reverse<u32>,
+    name: String,
+}
+
+/// Returns the rank of the member `name`, or `None` if it cannot be chosen automatically.
+fn rank_target(ctx: &Context<'_>, topology: &Topology, name: &str, options: Options<'_>) -> Option<TargetRank> {
+    let agent = ctx.agent(name)?;
+    let server = agent.server.as_ref()?;
+    if only_by_name(&ctx.view.snapshot, name).is_some() {
+        return None;
+    }
+
+    let obstacle = switchover::obstacle(ctx, topology, name, options.allow_newer);
+    if obstacle.as_ref().is_some_and(|obstacle| !obstacle.transient) {
+        return None;
+    }
+
+    // Caught-up replicas rank equally. Their heartbeat age and received set only reflect when they last published.
+    let mut lag = server.lag_ms.map_or(Duration::MAX, Duration::from_millis);
+    if lag <= switchover::max_target_lag(ctx) {
+        lag = Duration::ZERO;
+    }
+
+    Some(TargetRank {
+        has_transient_obstacle: obstacle.is_some(),
+        lag,
+        priority: Reverse(agent.priority),
+        name: name.to_owned(),
+    })
 }
 
 /// Returns the only server that may lead a manual election, or why it is refused. It needs a quorum unless forced.
 pub fn failover_target(ctx: &Context<'_>, topology: &Topology, options: Options<'_>) -> Result<String, Message> {
-    let Options {
-        target,
-        force,
-        allow_newer,
-    } = options;
-    let is_running = |name: &str| ctx.server_of(name).is_some_and(|server| server.healthy);
-    if let Some(name) = target.filter(|name| force && topology.is_detached(name) && is_running(name)) {
-        return Ok(name.to_owned());
+    if let Some(name) = options.target {
+        let is_running = ctx.server_of(name).is_some_and(|server| server.healthy);
+        if options.force && topology.is_detached(name) && is_running {
+            return Ok(name.to_owned());
+        }
+        if let Some(why) = why_not_promotable(&ctx.view.snapshot, topology, name, options.allow_newer) {
+            return Err(why);
+        }
     }
-    if let Some(why) = target.and_then(|name| why_not_promotable(&ctx.view.snapshot, topology, name, allow_newer)) {
-        return Err(why);
-    }
-    match ExpectedVotes::for_promotion(ctx, target, false).obstacle(ctx, topology) {
-        Some(why) if !force => Err(why
-            .context("promotion could lose acknowledged writes")
-            .with_hint("bring the missing members back, or see 'mysql-ha-agent promote --allow-data-loss --dry-run'")),
+
+    let quorum_obstacle = ExpectedVotes::for_promotion(ctx, options.target, false).obstacle(ctx, topology);
+    if options.force {
         // Under a paused lease, only force can replace a dead host: its server cannot be proven read-only.
-        None if force && !policy::paused_lease(ctx) => {
-            Err(Message::new("promotion is possible without data loss").with_hint("omit --allow-data-loss"))
+        let needs_force = quorum_obstacle.is_some() || policy::paused_lease(ctx);
+        if !needs_force {
+            return Err(Message::new("promotion is possible without data loss").with_hint("omit --allow-data-loss"));
         }
-        _ => {
-            let target = target.or_else(|| best_candidate(ctx, topology, allow_newer));
-            target
-                .map(str::to_owned)
-                .ok_or_else(|| "no available server can be promoted".into())
-        }
+    } else if let Some(why) = quorum_obstacle {
+        let hint = "bring the missing members back, or see 'mysql-ha-agent promote --allow-data-loss --dry-run'";
+        return Err(why.context("promotion could lose acknowledged writes").with_hint(hint));
     }
+
+    let target = match options.target {
+        Some(name) => name,
+        None => best_candidate(ctx, topology, options.allow_newer).ok_or("no available server can be promoted")?,
+    };
+    Ok(target.to_owned())
 }

@@ -60,10 +60,12 @@ pub(crate) fn stops_writes<'a>(ctx: &Context<'a>) -> Option<&'a String> {
     let phase = RestorePhase::StoppingWrites {
         epoch: ctx.topology()?.record.epoch,
     };
-    entries
-        .record
-        .keys()
-        .find(|name| ctx.view.snapshot.restore_of(name).is_some_and(|it| it.phase == phase))
+    entries.record.keys().find(|name| {
+        ctx.view
+            .snapshot
+            .restore_of(name)
+            .is_some_and(|restore| restore.phase == phase)
+    })
 }
 
 /// Holds back the election while a restore has stopped the writes.
@@ -76,7 +78,7 @@ pub(crate) fn await_new_data(ctx: &Context<'_>) -> Option<Outcome> {
     Some(Outcome::wait(Role::Replica, Reason::Restoring, text))
 }
 
-/// Checks that the member `name` is a replica, and that all agents know what a restore is.
+/// Checks that the member `name` is a replica, and that all agents run the same version and will act on a restore.
 ///
 /// # Errors
 /// What stands in the way, with a hint.
@@ -108,7 +110,7 @@ pub fn check_replica(snapshot: &ClusterSnapshot, name: &str) -> Result<(), Messa
 
 /// Returns the transaction that records a phase of the restore on `name`, whose server is `uuid`.
 ///
-/// It also detaches the server. However the restore is lost, nothing then relies on its data.
+/// It also detaches the server. Nothing then relies on its data, even if the record of the restore is lost.
 ///
 /// # Errors
 /// The member is not out of service.
@@ -122,12 +124,14 @@ pub fn record(snapshot: &ClusterSnapshot, name: &str, uuid: &str, restore: Resto
 
     let old = snapshot.topology.present().ok_or_else(in_service)?;
     let mut next = old.record.clone();
-    uuid.clone_into(&mut next.members.get_mut(name).ok_or_else(in_service)?.server_uuid);
+    let member = next.members.get_mut(name).ok_or_else(in_service)?;
+    member.server_uuid = uuid.to_owned();
     next.detached.insert(uuid.to_owned());
     next.discarded.remove(uuid);
 
     // Without a dump, a comparison may have found rows that exist nowhere else. The clone's gate must know.
-    if restore.dump.is_some() || restore.phase != RestorePhase::NeedsClone {
+    let awaits_clone_without_dump = restore.phase == RestorePhase::NeedsClone && restore.dump.is_none();
+    if !awaits_clone_without_dump {
         next.verification.remove(name);
     }
 
@@ -160,9 +164,11 @@ pub fn check_promotable<'a>(
     let name = &node.name;
     let agent = findings::agent(snapshot, name)?;
     let recorded = findings::topology(snapshot)?.members.get(name);
+
     let is_current = |server: &&ServerRecord| {
         let is_recorded = recorded.is_some_and(|member| member.server_uuid == server.server_uuid);
-        is_recorded && server.healthy && !server.writable && server.received() == *executed && !agent.login_denied
+        let is_reachable = server.healthy && !agent.login_denied;
+        is_recorded && is_reachable && !server.writable && server.received() == *executed
     };
     let Some(server) = agent.server.as_ref().filter(is_current) else {
         return Err(
@@ -170,20 +176,18 @@ pub fn check_promotable<'a>(
         );
     };
 
-    // A detached server reports `Filters`.
+    // These problems end with the restore. `Filters` is among them because every detached server reports it.
     let ends_with_restore = [
         IneligibleKind::Filters,
         IneligibleKind::NoProgress,
         IneligibleKind::DiskNearlyFull,
     ];
-    match server
-        .ineligible
-        .iter()
-        .find(|problem| !ends_with_restore.contains(&problem.kind))
-    {
-        Some(problem) => Err(problem.why.clone().context(format!("{name} cannot be promoted"))),
-        None => Ok(Promotable(server)),
+    for problem in &server.ineligible {
+        if !ends_with_restore.contains(&problem.kind) {
+            return Err(problem.why.clone().context(format!("{name} cannot be promoted")));
+        }
     }
+    Ok(Promotable(server))
 }
 
 /// Checks that the operator's settings allow the local server to replace the primary.
@@ -245,24 +249,45 @@ pub fn replace_data(
     recipients: BTreeSet<String>,
     now: Wall,
 ) -> Vec<Op> {
-    let old = &stopped.topology.record;
-    let uuid = &server.server_uuid;
     assert!(
-        lost.of_server(uuid).is_empty(),
+        lost.of_server(&server.server_uuid).is_empty(),
         "invariant: discarded GTIDs are never used again"
     );
 
+    let mut next = restored_topology(&stopped.topology.record, node, server, lost, now);
+    next.discarded = recipients;
+
+    // The old watermark has the discarded transactions. The lease stays released, so the promotion need not wait.
+    let lease = Lease {
+        watermark: GtidSet::new(),
+        paused: None,
+        ..stopped.lease.record.clone()
+    };
+    vec![
+        Op::Set(Path::Lease, Record::Lease(lease), stopped.lease.version),
+        maintenance::set(stopped.snapshot, &node.name, None),
+        Op::set_topology(next, stopped.topology.version),
+    ]
+}
+
+/// Returns the `topology` of a new epoch without a primary, in which the restored `server` is the last writer and all
+/// other members are detached.
+fn restored_topology(old: &Topology, node: &NodeConfig, server: &ServerRecord, lost: GtidSet, now: Wall) -> Topology {
     let mut members = old.members.clone();
-    members.values_mut().for_each(|member| member.state = MemberState::Na);
-    members.insert(node.name.clone(), new_member(&node.address, uuid, MemberState::Na));
+    for member in members.values_mut() {
+        member.state = MemberState::Na;
+    }
+    let restored = new_member(&node.address, &server.server_uuid, MemberState::Na);
+    members.insert(node.name.clone(), restored);
 
     let degraded = node.durability == DurabilityMode::Lossless;
     let mut durability = Durability {
         degraded,
         ..Durability::without_members(node.durability_settings())
     };
-    // Its vote counts although it has lost transactions.
-    durability.record_own_incarnation(&node.name, server.incarnation.clone(), true);
+    // The restored server's vote counts, although it has lost transactions.
+    let synced_commits = true;
+    durability.record_own_incarnation(&node.name, server.incarnation.clone(), synced_commits);
 
     let epoch = old.epoch + 1;
     let mut next = Topology {
@@ -284,17 +309,5 @@ pub fn replace_data(
         )
     };
     next.detach_all_but(&node.name);
-    next.discarded = recipients;
-
-    // The old watermark has the discarded transactions. The lease stays released, so the promotion need not wait.
-    let lease = Lease {
-        watermark: GtidSet::new(),
-        paused: None,
-        ..stopped.lease.record.clone()
-    };
-    vec![
-        Op::Set(Path::Lease, Record::Lease(lease), stopped.lease.version),
-        maintenance::set(stopped.snapshot, &node.name, None),
-        Op::set_topology(next, stopped.topology.version),
-    ]
+    next
 }

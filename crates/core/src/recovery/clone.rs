@@ -26,6 +26,9 @@ pub(crate) struct Attempt {
     pub(crate) asked: Moment,
 }
 
+/// The [`Attempt::number`] with which each operation begins.
+const FIRST_ATTEMPT: u32 = 1;
+
 /// The sum of all timeouts in the action that starts a clone.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(700);
 
@@ -33,20 +36,26 @@ pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(700);
 /// across an agent restart, and a fence by the new process would kill mysqld midway.
 pub(crate) fn may_clear_super_read_only(ctx: &Context<'_>, last: Option<&Attempt>) -> bool {
     let server = &ctx.view.server;
-    let still_running = || server.cloning.as_ref().is_none_or(|progress| progress.status.running);
+    let may_be_running = server.cloning.as_ref().is_none_or(|progress| progress.status.running);
     let from_previous_agent = server.clone_record.is_some() && last.is_none();
-    is_starting(ctx, last) || (from_previous_agent && still_running())
+    is_starting(ctx, last) || (from_previous_agent && may_be_running)
 }
 
 /// Returns true if the action that starts a clone may be running.
 pub(crate) fn is_starting(ctx: &Context<'_>, last: Option<&Attempt>) -> bool {
-    let Some(asked) = last.filter(|_| ctx.view.server.clone_record.is_some()) else {
+    let Some(attempt) = last else {
         return false;
     };
-    let result = ctx.attempts(MysqlKind::Clone).since(asked.asked).result();
-    result.is_none() && ctx.now.since(asked.asked) < START_TIMEOUT
+    if ctx.view.server.clone_record.is_none() {
+        return false;
+    }
+
+    let result = ctx.attempts(MysqlKind::Clone).since(attempt.asked).result();
+    result.is_none() && ctx.now.since(attempt.asked) < START_TIMEOUT
 }
 
+/// Starts the first attempt of `operation`. If that was refused, an operator's request ends, and any other clone is
+/// tried again after a backoff. `from` is the donor that the operator requires, if any.
 pub(crate) fn start(
     ctx: &Context<'_>,
     last: &mut Option<Attempt>,
@@ -54,25 +63,20 @@ pub(crate) fn start(
     operation: &str,
     from: Option<&str>,
 ) -> Outcome {
-    let attempts = ctx.attempts(MysqlKind::Clone);
-    let is_first = last.as_ref().is_none_or(|known| known.operation != operation);
-    if let Some(why) = refusal(ctx, last.as_ref(), operation, 1) {
+    if let Some(why) = refusal(ctx, last.as_ref(), operation, FIRST_ATTEMPT) {
         // A request must not erase the server at some later time, when nobody is watching.
-        if ctx
-            .view
-            .server
-            .rejoin
-            .as_ref()
-            .is_some_and(|request| request.operation == operation)
-        {
+        let request = ctx.view.server.rejoin.as_ref();
+        if request.is_some_and(|request| request.operation == operation) {
             return give_up(operation, why.clone());
         }
-        if attempts.is_withheld() {
+        if ctx.attempts(MysqlKind::Clone).is_withheld() {
             return waiting(why.clone().context("cannot clone yet"));
         }
     }
 
-    record_attempt(ctx, last, donor, operation, 1);
+    let is_new_operation = last.as_ref().is_none_or(|attempt| attempt.operation != operation);
+    record_attempt(ctx, last, donor, operation, FIRST_ATTEMPT);
+
     let errant = &ctx.view.server.errant;
     let lost = if errant.is_empty() {
         String::new()
@@ -83,9 +87,11 @@ pub(crate) fn start(
         "after a last check, dropping this server's data{lost} and cloning from {}",
         donor.name
     );
-    let action = preconditions::clone_action(ctx, donor, operation, from, 1, false);
+
+    let is_data_dropped = false;
+    let action = preconditions::clone_action(ctx, donor, operation, from, FIRST_ATTEMPT, is_data_dropped);
     let outcome = waiting(text.clone()).mysql(action).urgent();
-    if is_first {
+    if is_new_operation {
         record_incident(ctx, outcome, Reason::Rebuilding, text)
     } else {
         outcome
@@ -100,13 +106,15 @@ pub(crate) fn refusal<'a>(
     number: u32,
 ) -> Option<&'a Message> {
     let attempt = last.filter(|attempt| attempt.number == number && attempt.operation == operation)?;
-    Some(&ctx.attempts(MysqlKind::Clone).since(attempt.asked).failure()?.why)
+    let failure = ctx.attempts(MysqlKind::Clone).since(attempt.asked).failure()?;
+    Some(&failure.why)
 }
 
 /// Returns the donor of the last attempt, if that has failed.
 pub(crate) fn failed_donor<'a>(ctx: &Context<'_>, last: Option<&'a Attempt>) -> Option<&'a str> {
     let attempt = last?;
-    refusal(ctx, last, &attempt.operation, attempt.number).and(Some(&attempt.donor))
+    let has_failed = refusal(ctx, last, &attempt.operation, attempt.number).is_some();
+    has_failed.then_some(attempt.donor.as_str())
 }
 
 /// Records when an attempt was first requested, or requested again after a refusal.
@@ -139,6 +147,7 @@ pub(crate) fn give_up(operation: &str, why: impl Into<Message>) -> Outcome {
     )
 }
 
+/// Returns an outcome without actions, which reports that the server is being rebuilt.
 pub(crate) fn waiting(text: impl Into<Message>) -> Outcome {
     Outcome::wait(Role::Replica, Reason::Rebuilding, text)
 }

@@ -66,8 +66,10 @@ enum ProofError {
     NoCrash,
 }
 
-/// Classifies `errant`, which must come from reading the local GTIDs before the primary's. `former_incarnations` are
-/// the agent's records of earlier mysqld processes.
+/// Returns the part of `errant` that was provably never acknowledged, and why the rest may have been.
+///
+/// `errant` must come from reading the local GTIDs before the primary's. `former_incarnations` are the agent's records
+/// of earlier mysqld processes.
 pub fn classify(
     errant: &GtidSet,
     server_uuid: &str,
@@ -75,27 +77,31 @@ pub fn classify(
     former_incarnations: &[FormerIncarnation],
     traces: &[Trace],
 ) -> Verdict {
-    let (mut unacknowledged, mut why) = (GtidSet::new(), None);
+    let mut unacknowledged = GtidSet::new();
+    let mut first_error = None;
     for trace in traces {
-        match check_unacknowledged(trace, topology, former_incarnations) {
-            Ok(()) => {
-                // A replicated transaction commits without waiting, so one in the tail invalidates the proof.
-                let suffix = &trace.suffix;
-                if suffix.of_others(server_uuid).is_empty() {
-                    unacknowledged = unacknowledged.union(suffix);
-                }
-            }
-            Err(reason) => why = why.or(Some(reason)),
+        if let Err(error) = check_unacknowledged(trace, topology, former_incarnations) {
+            first_error.get_or_insert(error);
+            continue;
+        }
+
+        // A replicated transaction commits without waiting, so one in the tail invalidates the proof.
+        let replicated = trace.suffix.of_others(server_uuid);
+        if replicated.is_empty() {
+            unacknowledged = unacknowledged.union(&trace.suffix);
         }
     }
+
     // Deliberately checked in release builds too.
     assert!(
         errant.contains(&unacknowledged),
         "the unacknowledged set includes non-errant transactions"
     );
-    let why = match unacknowledged == *errant {
-        true => String::new(),
-        false => why.unwrap_or(ProofError::NoCrash).to_string(),
+
+    let why = if unacknowledged == *errant {
+        String::new()
+    } else {
+        first_error.unwrap_or(ProofError::NoCrash).to_string()
     };
     Verdict { unacknowledged, why }
 }
@@ -109,12 +115,14 @@ fn check_unacknowledged(
     if trace.closed {
         return Err(ProofError::CleanShutdown);
     }
+
     let Some(former) = former_incarnations
         .iter()
         .find(|former| trace.files.contains(&former.log))
     else {
         return Err(ProofError::NotRecordedAsPrimary);
     };
+
     if !former.wrote.lossless {
         return Err(ProofError::NotLossless);
     }
@@ -127,11 +135,14 @@ fn check_unacknowledged(
     if !former.answers {
         return Err(ProofError::StoppedResponding);
     }
-    let wrote = former.wrote.epoch;
-    match topology.is_some_and(|topology| topology.epoch > wrote && topology.has_kept_all_since(wrote)) {
-        true => Ok(()),
-        false => Err(ProofError::LossyPromotion),
+
+    let our_epoch = former.wrote.epoch;
+    let was_replaced_losslessly =
+        topology.is_some_and(|topology| topology.epoch > our_epoch && topology.has_kept_all_since(our_epoch));
+    if !was_replaced_losslessly {
+        return Err(ProofError::LossyPromotion);
     }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -14,12 +14,14 @@ use crate::model::time::Moment;
 /// How long the incident for a diverged server waits for the binlog scan.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Maximum number to copy. A crash leaves one errant heartbeat, or a session timeout's worth in `async` mode.
+/// The maximum number of errant heartbeats to copy to the primary. A crash leaves one, or a session timeout's worth in
+/// `async` mode.
 const MAX_ERRANT_HEARTBEATS: u64 = 100;
 
 /// Errant transactions on the local server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Diverged {
+    /// Their GTIDs.
     pub(crate) extra: GtidSet,
     /// When they were detected.
     since: Moment,
@@ -36,25 +38,25 @@ pub(crate) fn report_once(
     detail: impl Into<Message>,
 ) -> Outcome {
     let errant = &ctx.view.server.errant;
-    let initial = Diverged {
+
+    // A different errant set gets its own incident.
+    last.take_if(|diverged| diverged.extra != *errant);
+    let diverged = last.get_or_insert_with(|| Diverged {
         extra: errant.clone(),
         since: ctx.now,
         reported: false,
-    };
-    let diverged = last
-        .take()
-        .filter(|diverged| diverged.extra == *errant)
-        .unwrap_or(initial);
-    let is_due = !diverged.reported && (examined || ctx.now.since(diverged.since) > SCAN_TIMEOUT);
-    *last = Some(Diverged {
-        reported: diverged.reported || is_due,
-        ..diverged
     });
-    if is_due {
-        record_incident(ctx, outcome, Reason::Diverged, detail)
-    } else {
-        outcome
+    if diverged.reported {
+        return outcome;
     }
+
+    let awaits_scan = !examined && ctx.now.since(diverged.since) <= SCAN_TIMEOUT;
+    if awaits_scan {
+        return outcome;
+    }
+
+    diverged.reported = true;
+    record_incident(ctx, outcome, Reason::Diverged, detail)
 }
 
 /// Returns the result of the binlog scan for the current errant transactions.
@@ -69,9 +71,12 @@ pub(crate) fn examined<'a>(ctx: &Context<'a>) -> Option<&'a Examined> {
 /// Returns true if all errant transactions are heartbeats that can be copied to the primary.
 pub(crate) fn are_only_heartbeats(ctx: &Context<'_>) -> bool {
     let errant = &ctx.view.server.errant;
-    let of_others = || {
-        ctx.other_primary()
-            .is_some_and(|primary| errant.of_others(&primary.server_uuid) == *errant)
-    };
-    examined(ctx).is_some_and(|examined| examined.heartbeats) && errant.count() <= MAX_ERRANT_HEARTBEATS && of_others()
+    let are_heartbeats = examined(ctx).is_some_and(|examined| examined.heartbeats);
+    if !are_heartbeats || errant.count() > MAX_ERRANT_HEARTBEATS {
+        return false;
+    }
+
+    // None of them may have the primary's own UUID.
+    ctx.other_primary()
+        .is_some_and(|primary| errant.of_others(&primary.server_uuid) == *errant)
 }

@@ -18,7 +18,7 @@ use crate::verification::{self, unverified};
 
 /// The server that a clone copies.
 pub struct Donor {
-    /// The member, or the address of a standby's feeder.
+    /// The member's name. For the seed of a standby, it is the address of the upstream server.
     pub name: String,
     /// Its `host:port`.
     pub address: String,
@@ -52,20 +52,27 @@ pub enum Obstacle {
     NotClonable(Vec<TableName>),
     /// MySQL's clone cannot drop these tables or schemas, because it does not quote their names.
     BacktickInName(Vec<String>),
-    /// Nor can it drop these tables, whose files an earlier clone has left out.
+    /// MySQL's clone cannot drop these tables, whose files an earlier clone has left out.
     FilesMissing(Vec<TableName>),
-    /// Nor the tables of these schemas, which are `READ ONLY`.
+    /// MySQL's clone cannot drop the tables of these schemas, which are `READ ONLY`.
     ReadOnlySchemas(Vec<String>),
     /// A prepared XA transaction on the recipient would block the clone halfway through dropping the tables.
     PreparedXa,
-    /// In bytes. `available` includes what the clone frees.
-    DiskTooSmall { needed: u64, available: u64 },
+    /// The donor's data does not fit on the recipient's disk.
+    DiskTooSmall {
+        /// The size of the donor's data, in bytes.
+        needed: u64,
+        /// The space for the data directory, in bytes. It includes what the clone frees.
+        available: u64,
+    },
 }
 
-/// What the donor and the recipient have shown.
+/// The result of querying the donor and the recipient.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Inspection {
+    /// What would make the clone fail.
     pub obstacles: Vec<Obstacle>,
+    /// The data that the clone would erase or leave out.
     pub losses: Vec<Loss>,
 }
 
@@ -76,16 +83,22 @@ pub struct Cleared(Vec<Loss>);
 impl Cleared {
     /// Describes what `--allow-data-loss` gives up, if anything.
     pub fn accepted_losses(&self) -> Option<String> {
-        let losses: Vec<String> = self.0.iter().map(describe_loss).collect();
-        (!losses.is_empty()).then(|| format!("--allow-data-loss accepts this: {}", losses.join("; ")))
+        let Self(losses) = self;
+        if losses.is_empty() {
+            return None;
+        }
+
+        let descriptions: Vec<String> = losses.iter().map(describe_loss).collect();
+        Some(format!("--allow-data-loss accepts this: {}", descriptions.join("; ")))
     }
 }
 
 /// Why a clone may not start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Refusal {
-    /// There is no override.
+    /// The clone would fail, or produce a broken server. No option overrides this.
     CannotComplete(Vec<Obstacle>),
+    /// The clone would lose data, and `--allow-data-loss` was not given.
     WouldLose(Vec<Loss>),
 }
 
@@ -104,6 +117,7 @@ pub fn check(plan: &ClonePlan, inspection: Inspection) -> Result<Cleared, Refusa
             losses.push(loss);
         }
     }
+
     if losses.is_empty() || plan.allow_data_loss {
         Ok(Cleared(losses))
     } else {
@@ -116,11 +130,12 @@ pub fn plan(snapshot: &ClusterSnapshot, topology: &Topology, name: &str, donor: 
     let mut plan = plan_for_discarded(topology, name, donor);
     plan.losses.extend(recorded_losses(snapshot, topology, name));
 
-    // The agent looks for errant transactions on the recorded server, and saves those that it has found on any.
-    let recorded = topology.members.get(name).map(|member| &member.server_uuid);
-    let is_covered =
-        server(snapshot, name).is_some_and(|it| Some(&it.server_uuid) == recorded || !it.errant.is_empty());
-    plan.recipient = if is_covered {
+    // The agent looks for errant transactions only on the server that `topology` records. It saves those that it has
+    // already found on any server.
+    let recorded_uuid = topology.members.get(name).map(|member| &member.server_uuid);
+    let agent_saves_errant = server(snapshot, name)
+        .is_some_and(|server| Some(&server.server_uuid) == recorded_uuid || !server.errant.is_empty());
+    plan.recipient = if agent_saves_errant {
         Recipient::Member
     } else {
         Recipient::Unmanaged
@@ -163,16 +178,18 @@ pub fn plan_to_discard(
 ) -> ClonePlan {
     let mut losses = recorded_losses(snapshot, topology, name);
     let member = name.to_owned();
-    match server(snapshot, name).filter(|server| server.healthy) {
-        // Its agent will not wait until it has saved them.
-        Some(server) if server.divergence.is_none() && !server.errant.is_empty() && !topology.is_detached(name) => {
-            losses.push(Loss::UnsavedTransactions {
-                member,
-                gtids: server.errant.clone(),
-            });
+
+    if let Some(server) = server(snapshot, name)
+        && server.healthy
+    {
+        // The member's agent will start this clone without waiting until it has saved the errant transactions.
+        let has_unexamined_errant = !server.errant.is_empty() && server.divergence.is_none();
+        if has_unexamined_errant && !topology.is_detached(name) {
+            let gtids = server.errant.clone();
+            losses.push(Loss::UnsavedTransactions { member, gtids });
         }
-        Some(_) => {}
-        None => losses.push(Loss::Unknown { member }),
+    } else {
+        losses.push(Loss::Unknown { member });
     }
 
     ClonePlan {
@@ -188,19 +205,25 @@ pub fn plan_to_discard(
     }
 }
 
-/// Returns the loss of those `extra` transactions of the member `name` that its agent has not found.
+/// Returns, as a loss, the part of `extra` that the agent of the member `name` reports neither as errant nor as no-ops.
+/// `None` if it reports all of them, or if the member is detached.
 pub fn unnoticed_transactions(snapshot: &ClusterSnapshot, name: &str, extra: &GtidSet) -> Option<Loss> {
-    let found = server(snapshot, name)
+    let topology = snapshot.topology.record();
+    if topology.is_some_and(|topology| topology.is_detached(name)) {
+        return None;
+    }
+
+    let reported = server(snapshot, name)
         .map(|server| server.errant.union(&server.no_ops))
         .unwrap_or_default();
-    let gtids = extra.subtract(&found);
-    let is_detached = snapshot
-        .topology
-        .record()
-        .is_some_and(|topology| topology.is_detached(name));
-    (!gtids.is_empty() && !is_detached).then(|| Loss::UnsavedTransactions {
+    let unnoticed = extra.subtract(&reported);
+    if unnoticed.is_empty() {
+        return None;
+    }
+
+    Some(Loss::UnsavedTransactions {
         member: name.to_owned(),
-        gtids,
+        gtids: unnoticed,
     })
 }
 
@@ -208,7 +231,7 @@ fn server<'a>(snapshot: &'a ClusterSnapshot, name: &str) -> Option<&'a ServerRec
     snapshot.agents.get(name)?.record.server.as_ref()
 }
 
-/// Returns what the member `name` may have, and the primary lacks.
+/// Returns the data that the member `name` may have and the primary lacks, according to the cluster's records.
 fn recorded_losses(snapshot: &ClusterSnapshot, topology: &Topology, name: &str) -> Vec<Loss> {
     let mut losses = Vec::new();
     let member = name.to_owned();
@@ -223,7 +246,7 @@ fn recorded_losses(snapshot: &ClusterSnapshot, topology: &Topology, name: &str) 
         });
     }
 
-    // The findings may describe a data directory that has been replaced since.
+    // The results of `verify` may describe a data directory that has been replaced since.
     let Some(record) = verification::of(topology, name) else {
         return losses;
     };
@@ -247,13 +270,18 @@ fn recorded_losses(snapshot: &ClusterSnapshot, topology: &Topology, name: &str) 
 /// Returns the errant transactions that a client may have seen commit, and that could not be saved. The agent starts no
 /// clone until it has tried to.
 fn unsaved_transactions(server: &ServerRecord) -> GtidSet {
-    match &server.divergence {
-        Some(divergence) if !divergence.whole => server
-            .errant
-            .subtract(&divergence.unacknowledged)
-            .subtract(&server.given),
-        _ => GtidSet::new(),
+    let Some(divergence) = &server.divergence else {
+        return GtidSet::new();
+    };
+    let is_saved_completely = divergence.whole;
+    if is_saved_completely {
+        return GtidSet::new();
     }
+
+    server
+        .errant
+        .subtract(&divergence.unacknowledged)
+        .subtract(&server.given)
 }
 
 impl fmt::Display for Refusal {
@@ -293,59 +321,51 @@ impl Refusal {
 
 fn describe_obstacle(obstacle: &Obstacle) -> Message {
     const MB: u64 = 1_000_000;
+
     match obstacle {
         Obstacle::CommitsBlocked => {
             Message::new("commits on the donor do not finish, and the clone would wait for them")
                 .with_hint("run 'mysql-ha-agent status' to see what blocks them")
         }
-        Obstacle::UnloggedSessions(ids) => Message::new(format!(
-            "a dump may be loading into the donor: sql_log_bin is off in its session {}",
-            list(ids)
-        ))
-        .with_hint("let it finish, or close that session"),
-        Obstacle::NotClonable(tables) => with_conversion_hints(
-            Message::new(format!(
+        Obstacle::UnloggedSessions(ids) => {
+            let ids = list(ids);
+            let problem = format!("a dump may be loading into the donor: sql_log_bin is off in its session {ids}");
+            Message::new(problem).with_hint("let it finish, or close that session")
+        }
+        Obstacle::NotClonable(tables) => {
+            let problem = format!(
                 "{} would be unreadable, because a clone copies only InnoDB",
                 list(tables)
-            )),
-            tables,
-        ),
-        Obstacle::BacktickInName(names) => Message::new(format!(
-            "MySQL's clone cannot drop {}, because of the backtick",
-            list(names)
-        ))
-        .with_hint(format!(
-            "run 'maintenance on' and STOP REPLICA, and then {}",
-            locally("RENAME TABLE …")
-        )),
+            );
+            with_conversion_hints(Message::new(problem), tables)
+        }
+        Obstacle::BacktickInName(names) => {
+            let problem = format!("MySQL's clone cannot drop {}, because of the backtick", list(names));
+            let rename = on_recipient("RENAME TABLE …");
+            Message::new(problem).with_hint(format!("run 'maintenance on' and STOP REPLICA, and then {rename}"))
+        }
         Obstacle::FilesMissing(tables) => {
+            let problem = format!("MySQL's clone cannot drop {}, whose files are missing", list(tables));
             let quoted: Vec<String> = tables.iter().map(TableName::quoted).collect();
-            Message::new(format!(
-                "MySQL's clone cannot drop {}, whose files are missing",
-                list(tables)
-            ))
-            .with_hint(format!(
-                "copy any remaining files, then run {}",
-                locally(&format!("DROP TABLE IF EXISTS {}", quoted.join(", ")))
-            ))
+            let drop_tables = on_recipient(&format!("DROP TABLE IF EXISTS {}", quoted.join(", ")));
+            Message::new(problem).with_hint(format!("copy any remaining files, then run {drop_tables}"))
         }
-        Obstacle::ReadOnlySchemas(names) => Message::new(format!(
-            "MySQL's clone cannot drop the read-only schema {}",
-            list(names)
-        ))
-        .with_hint(format!("run {}", locally("ALTER SCHEMA … READ ONLY=0"))),
+        Obstacle::ReadOnlySchemas(names) => {
+            let problem = format!("MySQL's clone cannot drop the read-only schema {}", list(names));
+            let alter = on_recipient("ALTER SCHEMA … READ ONLY=0");
+            Message::new(problem).with_hint(format!("run {alter}"))
+        }
         Obstacle::PreparedXa => {
-            Message::new("a prepared XA transaction on the recipient would block it").with_hint(format!(
-                "try again when XA RECOVER lists none; without replication, run {}",
-                locally("XA ROLLBACK …")
-            ))
+            let rollback = on_recipient("XA ROLLBACK …");
+            let hint = format!("try again when XA RECOVER lists none; without replication, run {rollback}");
+            Message::new("a prepared XA transaction on the recipient would block it").with_hint(hint)
         }
-        Obstacle::DiskTooSmall { needed, available } => Message::new(format!(
-            "the donor has {} MB, but the data directory has space for {} MB",
-            needed / MB,
-            available / MB
-        ))
-        .with_hint("enlarge the disk"),
+        Obstacle::DiskTooSmall { needed, available } => {
+            let needed = needed / MB;
+            let available = available / MB;
+            let problem = format!("the donor has {needed} MB, but the data directory has space for {available} MB");
+            Message::new(problem).with_hint("enlarge the disk")
+        }
     }
 }
 
@@ -371,10 +391,10 @@ fn describe_loss_with_hints(loss: &Loss) -> Message {
     match loss {
         Loss::NotCopied(tables) => with_conversion_hints(message, tables),
         Loss::DonorIncomplete { .. } => message.with_hint("name another donor with --from"),
-        Loss::LastCopy { member, objects } => message.with_hint(save(member, &dump_arguments(objects))),
-        Loss::UnsavedTransactions { member, .. } => message.with_hint(save(member, ALL_DATABASES)),
+        Loss::LastCopy { member, objects } => message.with_hint(dump_hint(member, &dump_arguments(objects))),
+        Loss::UnsavedTransactions { member, .. } => message.with_hint(dump_hint(member, ALL_DATABASES)),
         Loss::UnloggedWrites { member } => {
-            let save_all = save(member, ALL_DATABASES);
+            let save_all = dump_hint(member, ALL_DATABASES);
             message
                 .with_hint("run 'mysql-ha-agent verify'")
                 .with_hint(format!("if {member} does not replicate, {save_all}"))
@@ -387,22 +407,28 @@ const ALL_DATABASES: &str = "--all-databases";
 
 /// Returns the arguments with which `mysqldump` saves at least these tables and schemas.
 fn dump_arguments(objects: &[String]) -> String {
-    let is_plain = |name: &str| name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_');
+    // A long list may have been cut off.
+    if objects.len() > verification::MAX_OBJECTS {
+        return ALL_DATABASES.to_owned();
+    }
+
+    let is_plain = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     let mut schemas = Vec::new();
     for object in objects {
         let (schema, table) = object.split_once('.').unwrap_or((object, ""));
-        // A long list may have been cut off.
-        if !is_plain(schema) || !is_plain(table) || objects.len() > verification::MAX_OBJECTS {
+        if !is_plain(schema) || !is_plain(table) {
             return ALL_DATABASES.to_owned();
         }
         if !schemas.contains(&schema) {
             schemas.push(schema);
         }
     }
+
     format!("--databases {}", schemas.join(" "))
 }
 
-fn save(member: &str, what: &str) -> String {
+/// Returns the hint on how to save a member's data. `what` holds the arguments that select the databases.
+fn dump_hint(member: &str, what: &str) -> String {
     let dump = format!("mysqldump --single-transaction --set-gtid-purged=OFF {what} > saved-$(date +%s).sql");
     format!("to save the data, run '{dump}' on {member}")
 }
@@ -411,8 +437,9 @@ fn save(member: &str, what: &str) -> String {
 fn with_conversion_hints(message: Message, tables: &[TableName]) -> Message {
     let statements: Vec<String> = tables
         .iter()
-        .map(|it| format!("ALTER TABLE {} ENGINE=InnoDB", it.quoted()))
+        .map(|table| format!("ALTER TABLE {} ENGINE=InnoDB", table.quoted()))
         .collect();
+
     // After the conversion, the gate can no longer see that an earlier clone has left a table empty.
     message
         .with_hint("if a member was cloned before, first run 'verify', which protects rows that it lacks")
@@ -420,17 +447,24 @@ fn with_conversion_hints(message: Message, tables: &[TableName]) -> Message {
         .with_hint(format!("run on the writable server: {}", statements.join("; ")))
 }
 
-fn locally(statement: &str) -> String {
+/// Returns the instructions to run `statement` on the read-only recipient without writing it to the binlog.
+fn on_recipient(statement: &str) -> String {
     format!(
         "on the recipient: SET sql_log_bin=0, GLOBAL super_read_only=OFF; {statement}; SET GLOBAL super_read_only=ON"
     )
 }
 
+/// Joins the first [`verification::MAX_OBJECTS`] items with commas, and says whether there are more.
 fn list(items: &[impl ToString]) -> String {
     let names: Vec<String> = items
         .iter()
         .take(verification::MAX_OBJECTS)
         .map(ToString::to_string)
         .collect();
-    names.join(", ") + if items.len() > names.len() { " and more" } else { "" }
+
+    let mut text = names.join(", ");
+    if items.len() > names.len() {
+        text.push_str(" and more");
+    }
+    text
 }

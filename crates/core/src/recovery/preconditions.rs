@@ -39,11 +39,10 @@ use crate::context::Context;
 use crate::eligibility::{candidates, feeders, problems};
 use crate::fencing::replaced;
 use crate::model::action::MysqlAction;
-use crate::model::facts::{Channel, IoThread, ServerFacts};
+use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::message::Message;
-use crate::model::records::{AgentRecord, Progress, RejoinProgress, RejoinRecord, SwitchoverRequest, Topology};
+use crate::model::records::{AgentRecord, Progress, RejoinProgress, ServerRecord, Topology};
 use crate::model::rejoin::{CloneParams, ClonePlan, CloneRecord, CloneState, Policy};
-use crate::model::remote::RemoteServer;
 use crate::model::server::{Examined, Server};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::records::topology;
@@ -52,8 +51,10 @@ use crate::verification::{self, unverified};
 /// Maximum replication lag of a clone donor, in milliseconds.
 const DONOR_LAG_MS: u64 = 30_000;
 
+/// A clone of another server that is to replace this server's data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PendingClone<'a> {
+    /// The id of the `rejoin` request, or a fixed id such as `policy` if there is no request.
     pub operation: &'a str,
     /// The required donor, if any.
     pub from: Option<&'a str>,
@@ -70,7 +71,8 @@ const STANDBY_OPERATION: &str = "standby";
 /// The operation id of the clones that follow `restore --discard-later-writes`.
 const RESTORE_OPERATION: &str = "restore";
 
-/// Returns the operation that has given up the data of the member `name`, if it still has that data.
+/// Returns the operation that has discarded the data of the member `name`. `None` if there is none, or if that data has
+/// been replaced since.
 fn discarded_by(topology: &Topology, name: &str) -> Option<&'static str> {
     if !topology.is_detached(name) {
         return None;
@@ -83,34 +85,49 @@ fn discarded_by(topology: &Topology, name: &str) -> Option<&'static str> {
     }
 }
 
-/// Returns the operation that has given up this server's data, if it is its turn. A donor serves one clone at a time.
-/// A server that has given up waits for `rejoin --clone`.
+/// Returns the operation that has discarded this server's data, if it is this server's turn to clone. The members take
+/// turns in the order of their names, because a donor serves one clone at a time.
 fn due_reseed(ctx: &Context<'_>) -> Option<&'static str> {
     let topology = &ctx.topology()?.record;
     let operation = discarded_by(topology, ctx.me())?;
+    if !ctx.is_detached() {
+        return None;
+    }
 
-    let has_failed = |it: &RejoinRecord| it.operation == operation && it.progress == RejoinProgress::Failed;
-    let is_waiting = |name: &&String| {
-        let is_willing = ctx
-            .agent(name)
-            .is_some_and(|agent| !agent.rejoin.as_ref().is_some_and(has_failed));
-        is_willing && discarded_by(topology, name).is_some()
+    let next = topology
+        .members
+        .keys()
+        .find(|name| awaits_reseed(ctx, topology, name, operation))?;
+    (next == ctx.me()).then_some(operation)
+}
+
+/// Returns whether the member `name` has discarded data, and a running agent that will replace it. A member whose clone
+/// for `operation` has failed waits for `rejoin --clone` instead.
+fn awaits_reseed(ctx: &Context<'_>, topology: &Topology, name: &str, operation: &str) -> bool {
+    let Some(agent) = ctx.agent(name) else {
+        return false;
     };
-    let next = topology.members.keys().find(is_waiting)?;
-    (ctx.is_detached() && next == ctx.me()).then_some(operation)
+
+    let has_failed = agent
+        .rejoin
+        .as_ref()
+        .is_some_and(|rejoin| rejoin.operation == operation && rejoin.progress == RejoinProgress::Failed);
+    !has_failed && discarded_by(topology, name).is_some()
 }
 
 /// Returns the clone that an operator or `rejoin.policy` calls for, if any.
 pub(crate) fn pending_clone<'a>(ctx: &Context<'a>) -> Option<PendingClone<'a>> {
-    let server = &ctx.view.server;
-    if let Some(request) = &server.rejoin {
-        let from = request.from.as_deref();
-        return request.clone.then_some(PendingClone {
+    if let Some(request) = &ctx.view.server.rejoin {
+        if !request.clone {
+            return None;
+        }
+        return Some(PendingClone {
             operation: &request.operation,
-            from,
+            from: request.from.as_deref(),
             manual: true,
         });
     }
+
     if let Some(operation) = due_reseed(ctx) {
         return Some(PendingClone {
             operation,
@@ -118,34 +135,59 @@ pub(crate) fn pending_clone<'a>(ctx: &Context<'a>) -> Option<PendingClone<'a>> {
             manual: true,
         });
     }
-    // The primary may still have the logs that `replica.source` has purged.
-    let is_relayed = |channel: &Channel| {
-        ctx.view.config.non_sync
-            && ctx
-                .other_primary()
-                .is_none_or(|primary| primary.address != channel.source)
-    };
-    let purged = || {
-        ctx.channel()
-            .is_some_and(|channel| channel.is_purged() && !is_relayed(channel))
-    };
-    // Errant heartbeats do not justify a clone, and the primary may need this server's acknowledgements.
-    let needs_clone = (!server.errant.is_empty() && !errant::are_only_heartbeats(ctx)) || purged();
+
+    if may_clone_automatically(ctx) && needs_clone(ctx) {
+        return Some(PendingClone {
+            operation: POLICY_OPERATION,
+            from: None,
+            manual: false,
+        });
+    }
+    None
+}
+
+/// Returns whether `rejoin.policy` may replace this server's data now.
+fn may_clone_automatically(ctx: &Context<'_>) -> bool {
+    let is_in_maintenance = ctx.view.snapshot.planned_maintenance(ctx.me()).is_some();
+    // While a standby has no source, this may be its most advanced server.
+    let is_standby_without_source = ctx.standby().is_some() && ctx.view.server.remote.head.is_none();
+
+    ctx.view.config.rejoin == Policy::Clone && !is_in_maintenance && !is_standby_without_source
+}
+
+/// Returns whether this server has been replaced, has diverged, or needs binary logs that have been purged.
+fn needs_clone(ctx: &Context<'_>) -> bool {
+    let server = &ctx.view.server;
+
     // Nothing is known about the data of a replaced server, unless a clone or `rejoin` has started its replication.
     // If that has failed, another clone would fail in the same way, and could overwrite a restored backup.
-    let is_replaced = replaced::is_local(ctx)
-        && ctx.channel().is_none_or(|channel| channel.io == IoThread::No)
-        && server.rejoined.as_ref().is_none_or(|result| result.done);
-    let needs_clone = is_replaced || (needs_clone && ctx.member().is_some());
-    let is_managed = ctx.view.snapshot.planned_maintenance(ctx.me()).is_none();
-    // Without its source, this may be a standby's most advanced server.
-    let is_managed = is_managed && (ctx.standby().is_none() || server.remote.head.is_some());
-    let automatic = PendingClone {
-        operation: POLICY_OPERATION,
-        from: None,
-        manual: false,
+    let has_started_replication = ctx.channel().is_some_and(|channel| channel.io != IoThread::No);
+    let has_failed_to_rejoin = server.rejoined.as_ref().is_some_and(|result| !result.done);
+    if replaced::is_local(ctx) && !has_started_replication && !has_failed_to_rejoin {
+        return true;
+    }
+
+    if ctx.member().is_none() {
+        return false;
+    }
+
+    // Errant heartbeats do not justify a clone, and the primary may need this server's acknowledgements.
+    let has_diverged = !server.errant.is_empty() && !errant::are_only_heartbeats(ctx);
+    has_diverged || needs_purged_logs(ctx)
+}
+
+/// Returns whether this server's source has purged binary logs that it needs. A cascading replica does not count,
+/// because the primary may still have the logs that its `replica.source` has purged.
+fn needs_purged_logs(ctx: &Context<'_>) -> bool {
+    let Some(channel) = ctx.channel() else {
+        return false;
     };
-    (ctx.view.config.rejoin == Policy::Clone && needs_clone && is_managed).then_some(automatic)
+
+    let replicates_from_primary = ctx
+        .other_primary()
+        .is_some_and(|primary| primary.address == channel.source);
+    let is_cascading = ctx.view.config.non_sync && !replicates_from_primary;
+    channel.is_purged() && !is_cascading
 }
 
 /// Returns true if this server must stop acknowledging because its data is about to be replaced.
@@ -168,25 +210,24 @@ pub fn rejoin_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<M
         return Some("the cluster has no topology".into());
     };
     let topology = &topology.record;
+
     if topology.primary.as_deref() == Some(ctx.me()) || ctx.own_master().is_some() {
         return Some(Message::new("this server is the primary").with_hint("promote another member first"));
     }
     if ctx.other_primary().is_none() || topology.primary.is_none() {
         return Some("the cluster has no primary".into());
     }
-    let switchover = ctx
-        .view
-        .snapshot
-        .switchover
-        .record()
-        .filter(|request| request.epoch == topology.epoch);
-    let is_active = |request: &&SwitchoverRequest| matches!(request.progress, Progress::Requested | Progress::Released);
-    if topology.handover.is_some() || switchover.filter(is_active).is_some() {
+
+    let has_active_request = ctx.view.snapshot.switchover.record().is_some_and(|request| {
+        request.epoch == topology.epoch && matches!(request.progress, Progress::Requested | Progress::Released)
+    });
+    if topology.handover.is_some() || has_active_request {
         return Some("a switchover is in progress".into());
     }
     if !pending.manual && ctx.view.snapshot.pause.present().is_some() {
         return Some("failover is paused".into());
     }
+
     if ctx.facts().is_some_and(ServerFacts::writable) {
         return Some(Message::new("this server is writable").with_hint("SET GLOBAL super_read_only=ON"));
     }
@@ -198,16 +239,28 @@ pub fn rejoin_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<M
 
 /// Returns why the agent does not prepare a clone yet. The server is left unchanged meanwhile.
 pub(crate) fn clone_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<Message> {
-    let blocker = cluster_blocker(ctx, pending).or_else(|| unexamined(ctx, pending));
-    // A request ends with the gate's refusal. The policy has nobody to tell, and waits.
-    if blocker.is_some() || pending.manual {
-        return blocker;
+    if let Some(why) = cluster_blocker(ctx, pending) {
+        return Some(why);
+    }
+    if let Some(why) = errant_scan_blocker(ctx, pending) {
+        return Some(why);
     }
 
-    let plan = clone_plan(ctx, &donor(ctx, None, None).ok()?, false);
-    gate::check(&plan, gate::Inspection::default())
-        .err()
-        .map(|refusal| refusal.message())
+    // An operator's request goes ahead, and fails if the gate refuses it. An automatic clone has nobody to report a
+    // failure to, so it waits here for as long as the gate would refuse.
+    if pending.manual {
+        return None;
+    }
+    let Ok(donor) = donor(ctx, None, None) else {
+        return None;
+    };
+
+    let is_data_dropped = false;
+    let plan = clone_plan(ctx, &donor, is_data_dropped);
+    match gate::check(&plan, gate::Inspection::default()) {
+        Ok(_) => None,
+        Err(refusal) => Some(refusal.message()),
+    }
 }
 
 /// Returns why the cluster cannot do without this server for a clone.
@@ -215,47 +268,52 @@ pub fn cluster_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<
     if let Some(why) = rejoin_blocker(ctx, pending) {
         return Some(why);
     }
+
     let topology = &ctx.topology()?.record;
     if !is_relied_on(ctx, topology) {
         return None;
     }
+
     let others = count_other_acknowledgers(&ctx.view.snapshot, topology, ctx.me());
-    (!topology.durability.is_enough(others)).then(|| {
-        Message::new(format!(
-            "commits need {} semi-sync acknowledgement(s), but only {others} other replica(s) acknowledge",
-            topology.durability.ack_count()
-        ))
-        .with_hint("add or repair another replica first")
-    })
+    if topology.durability.is_enough(others) {
+        return None;
+    }
+
+    let problem = format!(
+        "commits need {} semi-sync acknowledgement(s), but only {others} other replica(s) acknowledge",
+        topology.durability.ack_count()
+    );
+    Some(Message::new(problem).with_hint("add or repair another replica first"))
 }
 
 /// Counts the sync set members, other than `me`, that report that they acknowledge.
 pub(crate) fn count_other_acknowledgers(snapshot: &ClusterSnapshot, topology: &Topology, me: &str) -> usize {
-    let acknowledges = |name: &&String| {
-        let server = snapshot
-            .agents
-            .get(*name)
-            .and_then(|agent| agent.record.server.as_ref());
-        name.as_str() != me && topology.durability.counts_on(name) && server.is_some_and(|server| server.acknowledging)
-    };
-    topology.durability.sync.iter().filter(acknowledges).count()
+    let durability = &topology.durability;
+    durability
+        .sync
+        .iter()
+        .filter(|name| *name != me && durability.counts_on(name))
+        .filter_map(|name| snapshot.agents.get(name)?.record.server.as_ref())
+        .filter(|server| server.acknowledging)
+        .count()
 }
 
 /// Returns why the gate cannot know yet whether this server has unsaved errant transactions.
-fn unexamined(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<Message> {
+fn errant_scan_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<Message> {
     let server = &ctx.view.server;
     if server.rejoin.as_ref().is_some_and(|request| request.allow_data_loss) {
         return None;
     }
 
-    // The agent never compares these servers.
+    // The agent never checks a detached or unmanaged server for errant transactions.
     let is_unmanaged = ctx.member().is_none() && server.errant.is_empty();
     if pending.manual && (ctx.is_detached() || is_unmanaged) {
         return None;
     }
 
     // The errant set may be stale. A server that lacks purged transactions has usually never been compared.
-    if !topology::unpublished_gtids(ctx).is_some_and(|extra| server.errant.contains(&extra)) {
+    let is_errant_set_current = topology::unpublished_gtids(ctx).is_some_and(|extra| server.errant.contains(&extra));
+    if !is_errant_set_current {
         return Some("the server has not been checked for errant transactions yet".into());
     }
     if server.errant.is_empty() {
@@ -266,9 +324,11 @@ fn unexamined(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<Message> 
     let examined = errant::examined(ctx).map(Examined::record);
     let is_published = ctx
         .server_of(ctx.me())
-        .is_some_and(|it| it.errant == server.errant && it.divergence == examined);
-    (examined.is_none() || server.scanning_no_ops || !is_published)
-        .then(|| "the binlog scan for the errant transactions has not finished".into())
+        .is_some_and(|published| published.errant == server.errant && published.divergence == examined);
+    if examined.is_none() || server.scanning_no_ops || !is_published {
+        return Some("the binlog scan for the errant transactions has not finished".into());
+    }
+    None
 }
 
 /// Returns what the gate needs to know about a clone of `donor`. `dropped` says that the local data is already gone.
@@ -287,7 +347,7 @@ pub fn clone_plan(ctx: &Context<'_>, donor: &Donor, dropped: bool) -> ClonePlan 
 
     let request = ctx.view.server.rejoin.as_ref();
     let link_allows_loss = is_discarded && topology.standby().is_some_and(|link| link.allow_data_loss);
-    plan.allow_data_loss = request.is_some_and(|it| it.allow_data_loss) || link_allows_loss;
+    plan.allow_data_loss = request.is_some_and(|request| request.allow_data_loss) || link_allows_loss;
     plan
 }
 
@@ -296,48 +356,45 @@ pub fn clone_plan(ctx: &Context<'_>, donor: &Donor, dropped: bool) -> ClonePlan 
 /// A clone that fails while dropping tables leaves the GTID set unchanged. The clone status, which is stored with the
 /// data, distinguishes that case.
 pub(crate) fn holds_other_data(server: &Server, record: &CloneRecord) -> bool {
-    let Some(((facts, _), progress)) = server.facts.as_ref().zip(server.cloning.as_ref()) else {
+    let Some((facts, _)) = &server.facts else {
         return false;
     };
+    let Some(progress) = &server.cloning else {
+        return false;
+    };
+
+    // A status from an earlier incarnation may describe a clone that has since completed.
+    let is_status_current = progress.incarnation == facts.incarnation;
+    if !is_status_current || facts.executed.is_empty() {
+        return false;
+    }
+
     // The UUID is discarded along with the old data.
     let uuid_changed = record
         .server_uuid
         .as_ref()
         .is_some_and(|uuid| *uuid != facts.server_uuid);
-    let no_clone_known = progress.status.state == CloneState::None && progress.status.error.is_empty();
-    // A status from an earlier incarnation may describe a clone that has since completed.
-    (uuid_changed || (record.dropped && no_clone_known))
-        && progress.incarnation == facts.incarnation
-        && !facts.executed.is_empty()
+    let status_shows_no_clone = progress.status.state == CloneState::None && progress.status.error.is_empty();
+    uuid_changed || (record.dropped && status_shows_no_clone)
 }
 
-/// Chooses a clone donor: `replica.source`, else a replica, the primary, or a non-sync replica, which may be remote.
-/// Uses `avoid` and members whose data differs or is unverified only as a last resort. The seed of a standby clones a
-/// feeder.
+/// Chooses a clone donor: the member `from` if that is given, and otherwise the best by [`DonorRank`]. A standby that
+/// is being seeded clones a server of its source instead. `avoid` names a donor to use only as a last resort.
 ///
 /// # Errors
 /// No member qualifies. The message gives the reason for each.
 pub fn donor(ctx: &Context<'_>, from: Option<&str>, avoid: Option<&str>) -> Result<Donor, Message> {
     let topology = &ctx.topology().ok_or("the cluster has no topology")?.record;
-    if let Some(link) = topology.standby().filter(|link| link.seed.is_some()) {
-        let remote = &ctx.view.server.remote;
-        let servers = feeders::replicas(&remote.cluster)
-            .into_iter()
-            .chain(remote.head.clone());
-        let server = servers.min_by_key(|server| avoid == Some(&server.address));
-        let RemoteServer {
-            address, server_uuid, ..
-        } = server.ok_or(format!("{} has no primary", link.remote))?;
-        return Ok(Donor {
-            name: address.clone(),
-            address,
-            server_uuid,
-        });
+    if let Some(link) = topology.standby()
+        && link.seed.is_some()
+    {
+        return seed_donor(ctx, avoid).ok_or_else(|| format!("{} has no primary", link.remote).into());
     }
+
     let mut eligible = Vec::new();
     let mut rejections = Vec::new();
-    for name in topology.members.keys().filter(|name| *name != ctx.me()) {
-        if from.is_some_and(|from| from != name) {
+    for name in topology.members.keys() {
+        if name == ctx.me() || from.is_some_and(|from| from != name) {
             continue;
         }
         match check_donor(ctx, topology, name) {
@@ -345,32 +402,68 @@ pub fn donor(ctx: &Context<'_>, from: Option<&str>, avoid: Option<&str>) -> Resu
             Err(why) => rejections.push(why.context(name)),
         }
     }
-    let key = |agent: &&AgentRecord| {
-        let lag = agent.server.as_ref().and_then(|server| server.lag_ms).unwrap_or(0);
-        let is_source = ctx.view.config.replica_source.as_ref() == Some(&agent.name);
-        let is_primary = topology.primary.as_ref() == Some(&agent.name);
-        let data = (
-            verification::weight(topology, &agent.name),
-            unverified::reason(topology, &agent.name).is_some(),
-        );
-        let is_avoided = avoid == Some(agent.name.as_str());
-        (
-            data,
-            is_avoided,
-            !is_source,
-            agent.non_sync,
-            is_primary,
-            lag,
-            agent.name.clone(),
-        )
-    };
-    let donor = eligible.into_iter().min_by_key(key).map(Donor::of);
-    donor.ok_or_else(|| match from {
-        Some(from) if rejections.is_empty() => format!("{from} is not another member of the cluster").into(),
-        _ => Message::merge(rejections)
-            .unwrap_or_default()
-            .map_text(|reasons| format!("no clone donor is available ({reasons})")),
+
+    let best = eligible
+        .into_iter()
+        .min_by_key(|agent| DonorRank::of(ctx, topology, agent, avoid));
+    if let Some(agent) = best {
+        return Ok(Donor::of(agent));
+    }
+
+    if let Some(from) = from
+        && rejections.is_empty()
+    {
+        return Err(format!("{from} is not another member of the cluster").into());
+    }
+    let reasons = Message::merge(rejections).unwrap_or_default();
+    Err(reasons.map_text(|reasons| format!("no clone donor is available ({reasons})")))
+}
+
+/// Chooses the server that seeds a standby: a replica of its source, or else the source's primary. The server at the
+/// address `avoid` comes last. Returns `None` if no server is known.
+fn seed_donor(ctx: &Context<'_>, avoid: Option<&str>) -> Option<Donor> {
+    let remote = &ctx.view.server.remote;
+    let servers = feeders::replicas(&remote.cluster)
+        .into_iter()
+        .chain(remote.head.clone());
+    let server = servers.min_by_key(|server| avoid == Some(&server.address))?;
+
+    Some(Donor {
+        name: server.address.clone(),
+        address: server.address,
+        server_uuid: server.server_uuid,
     })
+}
+
+/// Orders the possible donors, best first. Each field outranks those after it, and `false` is better than `true`.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct DonorRank {
+    wrong_data: verification::Weight,
+    is_unverified: bool,
+    is_avoided: bool,
+    /// It is not this server's `replica.source`.
+    is_not_our_source: bool,
+    /// A non-sync replica may be remote.
+    is_non_sync: bool,
+    is_primary: bool,
+    lag_ms: u64,
+    name: String,
+}
+
+impl DonorRank {
+    fn of(ctx: &Context<'_>, topology: &Topology, agent: &AgentRecord, avoid: Option<&str>) -> Self {
+        let name = &agent.name;
+        Self {
+            wrong_data: verification::weight(topology, name),
+            is_unverified: unverified::reason(topology, name).is_some(),
+            is_avoided: avoid == Some(name.as_str()),
+            is_not_our_source: ctx.view.config.replica_source.as_ref() != Some(name),
+            is_non_sync: agent.non_sync,
+            is_primary: topology.primary.as_ref() == Some(name),
+            lag_ms: agent.server.as_ref().and_then(|server| server.lag_ms).unwrap_or(0),
+            name: name.clone(),
+        }
+    }
 }
 
 /// Returns the member's record, or the reason it cannot be a donor.
@@ -385,11 +478,9 @@ fn check_donor<'a>(ctx: &Context<'a>, topology: &Topology, name: &str) -> Result
         .as_ref()
         .filter(|server| server.healthy)
         .ok_or("MySQL is unavailable")?;
-    if agent
-        .rejoin
-        .as_ref()
-        .is_some_and(|rejoin| rejoin.progress == RejoinProgress::Copying || rejoin.dropped)
-    {
+
+    let rejoin = agent.rejoin.as_ref();
+    if rejoin.is_some_and(|rejoin| rejoin.progress == RejoinProgress::Copying || rejoin.dropped) {
         return Err("the server is being rebuilt".into());
     }
     if !server.errant.is_empty() {
@@ -402,20 +493,27 @@ fn check_donor<'a>(ctx: &Context<'a>, topology: &Topology, name: &str) -> Result
     if problems::lacks_data(agent) && topology.last_writer.as_deref() != Some(name) {
         return Err("data may be missing because of a replication filter or a reboot during a catch-up".into());
     }
+
     // CLONE works only within a release series. MySQL 8.0 itself enforces its stricter same-version rule.
+    let donor_series = candidates::series(&server.version);
     if ctx
         .facts()
-        .is_some_and(|facts| candidates::series(&facts.version) != candidates::series(&server.version))
+        .is_some_and(|facts| candidates::series(&facts.version) != donor_series)
     {
         return Err("the server runs a different MySQL release series".into());
     }
-    if topology.primary.as_deref() == Some(name) {
-        return if server.writable || topology.standby().is_some() {
-            Ok(agent)
-        } else {
-            Err("the primary is not writable".into())
-        };
+
+    let is_primary = topology.primary.as_deref() == Some(name);
+    if !is_primary {
+        check_donor_replication(topology, agent, server)?;
+    } else if !server.writable && topology.standby().is_none() {
+        return Err("the primary is not writable".into());
     }
+    Ok(agent)
+}
+
+/// Checks that a replica replicates from the primary, with little enough lag to be a donor.
+fn check_donor_replication(topology: &Topology, agent: &AgentRecord, server: &ServerRecord) -> Result<(), Message> {
     let primary = topology
         .primary
         .as_ref()
@@ -423,17 +521,20 @@ fn check_donor<'a>(ctx: &Context<'a>, topology: &Topology, name: &str) -> Result
     if !primary.is_some_and(|primary| topology::replicates_from(agent, &primary.server_uuid)) {
         return Err("the server does not replicate from the primary".into());
     }
-    let running = server
+
+    let is_running = server
         .source
         .as_ref()
         .is_some_and(|source| source.io_running && source.sql_running);
-    match server.lag_ms {
-        Some(lag) if running && lag <= DONOR_LAG_MS => Ok(agent),
-        _ => Err("replication is lagging or stopped".into()),
+    let is_caught_up = server.lag_ms.is_some_and(|lag| lag <= DONOR_LAG_MS);
+    if !is_running || !is_caught_up {
+        return Err("replication is lagging or stopped".into());
     }
+    Ok(())
 }
 
-/// Returns the action that starts a clone attempt.
+/// Returns the action that starts a clone attempt. `from` is the donor that the operator requires, if any. `dropped`
+/// says that the local data is already gone.
 pub(crate) fn clone_action(
     ctx: &Context<'_>,
     donor: &Donor,
@@ -457,8 +558,12 @@ pub(crate) fn clone_action(
 /// Returns true if our record in ZooKeeper says that we neither receive nor acknowledge. The `topology` in the same
 /// snapshot is at least as recent.
 pub(crate) fn published_stopped(ctx: &Context<'_>) -> bool {
-    let server = ctx.server_of(ctx.me());
-    server.is_some_and(|server| !server.acknowledges && server.source.as_ref().is_none_or(|source| !source.io_running))
+    let Some(published) = ctx.server_of(ctx.me()) else {
+        return false;
+    };
+
+    let receives = published.source.as_ref().is_some_and(|source| source.io_running);
+    !published.acknowledges && !receives
 }
 
 /// Returns true if the IO thread is running, or the server could acknowledge once it starts.

@@ -60,6 +60,7 @@ pub(crate) struct Restart {
     since: Moment,
     /// When it was last seen down.
     seen: Moment,
+    /// How many times the agent has tried to start it.
     tries: u32,
     /// When the next attempt is due.
     due: Moment,
@@ -71,19 +72,29 @@ struct Down<'a> {
     termination: &'a Termination,
 }
 
+/// Returns the unit to start and what ended mysqld. `None` if mysqld is not down, or if this agent may not start it.
 fn down<'a>(ctx: &Context<'a>) -> Option<Down<'a>> {
-    ctx.connected()?;
     let server = &ctx.view.server;
-    let (unit, termination) = (ctx.view.config.service_unit.as_deref()?, server.termination.as_ref()?);
+    if ctx.connected().is_none() || ctx.member().is_none() || !server.is_down() {
+        return None;
+    }
+
     // Let other rules withdraw our vote first.
-    let may_start = ctx.member().is_some() && ctx.own_locks().next().is_none();
-    (may_start && server.is_down()).then_some(Down { unit, termination })
+    if ctx.own_locks().next().is_some() {
+        return None;
+    }
+
+    Some(Down {
+        unit: ctx.view.config.service_unit.as_deref()?,
+        termination: server.termination.as_ref()?,
+    })
 }
 
 /// Starts mysqld after it exited at the end of a clone.
 pub(crate) fn after_clone(ctx: &Context<'_>, state: &mut Option<Restart>) -> Option<Outcome> {
     let record = ctx.view.server.clone_record.as_ref()?;
     let down = down(ctx).filter(|down| down.termination.terminator == Terminator::Clone)?;
+
     let cause = format!("the clone from {} is complete and mysqld has exited", record.donor);
     Some(start(
         ctx,
@@ -124,9 +135,13 @@ pub(crate) fn as_replica(ctx: &Context<'_>, state: &mut Option<Restart>) -> Opti
 /// Starts a mysqld that a fence killed, on a primary that keeps its role (`outcome`). There is no election to wait for.
 pub(crate) fn as_primary(ctx: &Context<'_>, state: &mut Option<Restart>, outcome: Outcome) -> Outcome {
     // Let `outcome` publish first that no server is writable.
-    let Some(down) = down_by_fence(ctx).filter(|_| outcome.actions.is_empty()) else {
+    if !outcome.actions.is_empty() {
+        return outcome;
+    }
+    let Some(down) = down_by_fence(ctx) else {
         return outcome;
     };
+
     let started = start(ctx, state, &down, retry::START_MYSQLD.delay, outcome.reason, FENCED);
     Outcome {
         role: outcome.role,
@@ -148,23 +163,20 @@ pub(crate) fn describe_exit(ctx: &Context<'_>) -> Message {
     if down_by_fence(ctx).is_some() {
         return EXITED.into();
     }
-    let by_fence = ctx
-        .view
-        .server
-        .termination
-        .as_ref()
-        .is_some_and(|termination| termination.terminator == Terminator::Fence);
+
+    let termination = ctx.view.server.termination.as_ref();
+    let by_fence = termination.is_some_and(|termination| termination.terminator == Terminator::Fence);
     let cause = if by_fence { FENCED } else { EXITED };
     if let Some(unit) = &ctx.view.config.service_unit {
         return Message::new(cause).with_hint(format!("run 'systemctl start {unit}' unless systemd restarts it"));
     }
+
+    let mut hint = "start mysqld unless its service manager does".to_owned();
     // `mysql.service_unit` would only help after a fence.
-    let why = if by_fence {
-        "; set mysql.service_unit to let the agent start it"
-    } else {
-        ""
-    };
-    Message::new(cause).with_hint(format!("start mysqld unless its service manager does{why}"))
+    if by_fence {
+        hint.push_str("; set mysql.service_unit to let the agent start it");
+    }
+    Message::new(cause).with_hint(hint)
 }
 
 fn down_by_fence<'a>(ctx: &Context<'a>) -> Option<Down<'a>> {
@@ -181,6 +193,7 @@ fn start(
     cause: &str,
 ) -> Outcome {
     let wait = |text: Message| Outcome::wait(Role::Replica, reason, Message::new(cause).and(text));
+
     let restart = state.get_or_insert(Restart {
         since: ctx.now,
         seen: ctx.now,
@@ -188,37 +201,44 @@ fn start(
         due: ctx.now,
     });
     restart.seen = ctx.now;
+
     if let Some(why) = why_not_start(ctx, down) {
         return wait(why);
     }
+
     let due = restart.due.max(restart.since + delay);
     if ctx.now < due {
-        return wait(match restart.tries > TRIES {
-            true => describe_failure(ctx, down.unit),
-            false => describe_wait(ctx, down.unit, due.until(ctx.now), restart.tries + 1),
-        });
+        if restart.tries > TRIES {
+            return wait(describe_failure(ctx, down.unit));
+        }
+        return wait(describe_wait(ctx, down.unit, due.until(ctx.now), restart.tries + 1));
     }
+
     let tries = restart.tries + 1;
-    (restart.tries, restart.due) = (tries, retry::START_MYSQLD.after(tries).due_at(ctx.now));
-    let (starting, given_up) = (format!("starting {}", down.unit), describe_failure(ctx, down.unit));
-    let outcome = wait(if tries > TRIES {
-        given_up.clone()
-    } else {
-        Message::new(&starting)
-    })
-    .act(Action::StartUnit);
-    let detail = match tries {
-        1..=TRIES => with_last_error(ctx, format!("{cause}; {starting}, attempt {tries} of {TRIES}")),
-        _ if tries == TRIES + 1 => Message::new(cause).and(given_up),
-        _ => return outcome,
-    };
-    record_incident(ctx, outcome, Reason::Repaired, detail)
+    restart.tries = tries;
+    restart.due = retry::START_MYSQLD.after(tries).due_at(ctx.now);
+
+    if tries <= TRIES {
+        let starting = format!("starting {}", down.unit);
+        let incident = with_last_error(ctx, format!("{cause}; {starting}, attempt {tries} of {TRIES}"));
+        let outcome = wait(starting.into()).act(Action::StartUnit);
+        return record_incident(ctx, outcome, Reason::Repaired, incident);
+    }
+
+    // The regular attempts have failed. We keep trying, but record only one more incident.
+    let failure = describe_failure(ctx, down.unit);
+    let outcome = wait(failure.clone()).act(Action::StartUnit);
+    if tries == TRIES + 1 {
+        return record_incident(ctx, outcome, Reason::Repaired, Message::new(cause).and(failure));
+    }
+    outcome
 }
 
 /// Returns why the unit must not be started now.
 fn why_not_start(ctx: &Context<'_>, down: &Down<'_>) -> Option<Message> {
     let server = &ctx.view.server;
     let unit = down.unit;
+
     if policy::pause_requested(ctx) || policy::paused_lease(ctx) {
         return Some(
             Message::new("not restarting during the pause")
@@ -236,22 +256,32 @@ fn why_not_start(ctx: &Context<'_>, down: &Down<'_>) -> Option<Message> {
                 .with_hint(format!("run 'mysql-ha-agent unfence' or 'systemctl start {unit}'")),
         );
     }
-    let answered = match &server.start {
+
+    unit_blocker(ctx, down)
+}
+
+/// Returns why the unit's state in systemd does not allow a start. An unknown or stale state blocks it too.
+fn unit_blocker(ctx: &Context<'_>, down: &Down<'_>) -> Option<Message> {
+    let server = &ctx.view.server;
+    let unit = down.unit;
+
+    let last_start_ended = match &server.start {
         Start::UnderWay => return Some(format!("systemd is starting {unit}").into()),
         Start::Answered { at, .. } => Some(*at),
         Start::None => None,
     };
-    // A state read before the last start completed is stale.
-    let status = server
-        .unit
-        .as_ref()
-        .filter(|status| Some(status.at) >= answered && ctx.now.since(status.at) < MAX_UNIT_STATE_AGE);
-    let Some(status) = status else {
+
+    let fresh_status = server.unit.as_ref().filter(|status| {
+        let is_after_last_start = last_start_ended.is_none_or(|ended| status.at >= ended);
+        is_after_last_start && ctx.now.since(status.at) < MAX_UNIT_STATE_AGE
+    });
+    let Some(status) = fresh_status else {
         return Some(format!("querying systemd for the state of {unit}").into());
     };
     if status.unit.may_start(down.termination.terminator) {
         return None;
     }
+
     Some(match &status.unit {
         Unit::Unresponsive(why) => Message::new(format!("cannot get the state of {unit} from systemd ({why})"))
             .with_hint("start mysqld manually"),
@@ -273,6 +303,7 @@ fn with_last_error(ctx: &Context<'_>, text: String) -> Message {
     }
 }
 
+/// Describes the wait for attempt number `next`, which is due in `left`.
 fn describe_wait(ctx: &Context<'_>, unit: &str, left: Duration, next: u32) -> Message {
     let left = left.as_secs_f64().ceil();
     let text = format!("starting {unit} in {left} s unless systemd restarts it (attempt {next} of {TRIES})");

@@ -25,14 +25,13 @@ use serde::{Deserialize, Serialize};
 use crate::model::facts::ServerFiles;
 use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
-use crate::model::records::ServerRecord;
 use crate::model::rule::RewindRule;
 use crate::model::snapshot::ClusterSnapshot;
 
 /// `state_dir/server.json`: facts recorded while mysqld ran, for use when it is down.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastSeen {
-    /// `cluster`.
+    /// The name of the cluster that the agent was configured for.
     pub cluster: String,
     /// `@@server_uuid`.
     pub server_uuid: String,
@@ -42,7 +41,7 @@ pub struct LastSeen {
     /// incarnation.
     #[serde(rename = "life")]
     pub incarnation: FileId,
-    /// Both logs were enabled and synced at each commit.
+    /// The binary log and the redo log were enabled, and synced at each commit.
     pub synced: bool,
     /// The last period in which this incarnation was writable, if any.
     pub wrote: Option<WriteConditions>,
@@ -65,13 +64,18 @@ pub struct LastSeen {
 impl LastSeen {
     /// Returns the summary to keep after a restart: of this incarnation if it was writable, otherwise the previous one.
     pub fn as_former(&self) -> Option<FormerIncarnation> {
-        let current = self.wrote.zip(self.log.clone()).map(|(wrote, log)| FormerIncarnation {
-            log,
-            wrote,
-            answers: self.answers,
-            unmanaged_replicas: !self.unmanaged_replicas.is_empty(),
-        });
-        current.or_else(|| self.former.clone())
+        if let Some(wrote) = self.wrote
+            && let Some(log) = &self.log
+        {
+            return Some(FormerIncarnation {
+                log: log.clone(),
+                wrote,
+                answers: self.answers,
+                unmanaged_replicas: !self.unmanaged_replicas.is_empty(),
+            });
+        }
+
+        self.former.clone()
     }
 }
 
@@ -92,6 +96,7 @@ pub struct FormerIncarnation {
 /// Distinguishes a file from others that had the same path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileId {
+    /// The inode number. A later file may reuse it.
     pub inode: u64,
     /// The creation time, in nanoseconds since the Unix epoch.
     pub born: u64,
@@ -100,6 +105,7 @@ pub struct FileId {
 /// `state_dir/started_on`: the newest binlog file when `prestart` last let mysqld start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StartedOn {
+    /// The binlog file's path.
     pub path: String,
     /// The file's identity, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -109,6 +115,7 @@ pub struct StartedOn {
 /// The conditions under which an incarnation was last the primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteConditions {
+    /// The last epoch in which it was the primary.
     pub epoch: u64,
     /// `topology` said `lossless`, not degraded.
     pub lossless: bool,
@@ -127,6 +134,7 @@ pub struct Tail {
     pub transactions: Vec<Transaction>,
     /// The end offset of the last complete transaction. Only a partial transaction can follow.
     pub whole: u64,
+    /// The file's length in bytes, including any partial transaction.
     pub length: u64,
 }
 
@@ -139,6 +147,7 @@ pub struct Transaction {
     pub gtid: GtidSet,
     /// The new primary lacks it.
     pub missing: bool,
+    /// The kind of event that ends it.
     pub ending: Ending,
 }
 
@@ -161,8 +170,11 @@ pub const XA_SINCE: (u16, u16, u16) = (8, 0, 30);
 /// A decision not to rewind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoRewind {
+    /// The rule that prevented the rewind.
     pub rule: RewindRule,
+    /// Whether a rewind was unnecessary, unsafe, or prevented by a failure.
     pub kind: NoRewindKind,
+    /// The explanation for the operator.
     pub why: Message,
 }
 
@@ -182,6 +194,7 @@ pub enum NoRewindKind {
 }
 
 impl NoRewind {
+    /// Returns the decision that there is nothing to roll back.
     pub fn nothing(rule: RewindRule, why: impl Into<Message>) -> Self {
         Self {
             rule,
@@ -190,6 +203,7 @@ impl NoRewind {
         }
     }
 
+    /// Returns the decision that a rewind cannot be proven safe.
     pub fn refused(rule: RewindRule, why: impl Into<Message>) -> Self {
         Self {
             rule,
@@ -226,14 +240,18 @@ impl StoppedServer<'_> {
     /// Returns true if `prestart` has already let mysqld start on this binlog. The name is not enough, because
     /// numbering restarts after `RESET BINARY LOGS AND GTIDS` or a restore.
     fn was_started_before(&self) -> bool {
-        let same = |started: &StartedOn| {
-            started
-                .id
-                .zip(self.id)
-                .is_none_or(|(recorded, found)| recorded == found)
+        let Some(started) = self.started_on else {
+            return false;
         };
-        self.started_on
-            .is_some_and(|started| started.path == self.file && same(started))
+        if started.path != self.file {
+            return false;
+        }
+
+        match (started.id, self.id) {
+            (Some(recorded), Some(found)) => recorded == found,
+            // Nothing shows that it is another file.
+            _ => true,
+        }
     }
 }
 
@@ -242,21 +260,44 @@ impl StoppedServer<'_> {
 /// # Errors
 /// The first rule that fails.
 pub fn check_local_state(server: &StoppedServer<'_>) -> Result<WriteConditions, NoRewind> {
+    check_identity(server)?;
+    check_crashed(server)?;
+
+    let Some(wrote) = server.seen.wrote else {
+        return Err(NoRewind::nothing(
+            RewindRule::NotWritable,
+            "the agent has no record that this server was writable since mysqld last started",
+        ));
+    };
+
+    check_not_restarted(server)?;
+    check_durability(server.seen, wrote)?;
+    Ok(wrote)
+}
+
+/// Checks that the state file describes this cluster and this data directory.
+fn check_identity(server: &StoppedServer<'_>) -> Result<(), NoRewind> {
     let last_seen = server.seen;
-    if last_seen.cluster != server.cluster || server.server_uuid != Some(&last_seen.server_uuid) {
-        // The agent discards the UUID only after CLONE has dropped the data.
-        if server.copied && last_seen.cluster == server.cluster {
-            return Err(NoRewind::nothing(
-                RewindRule::FreshClone,
-                "the data directory is a fresh clone (rejoin --clone)",
-            ));
-        }
-        let text = format!(
-            "the state file (server {}, cluster '{}') does not match this cluster or the data directory {}",
-            last_seen.server_uuid, last_seen.cluster, last_seen.files.datadir
-        );
-        return Err(NoRewind::refused(RewindRule::OtherServer, text));
+    let is_same_cluster = last_seen.cluster == server.cluster;
+    if is_same_cluster && server.server_uuid == Some(&last_seen.server_uuid) {
+        return Ok(());
     }
+
+    // The agent discards the UUID only after CLONE has dropped the data.
+    if is_same_cluster && server.copied {
+        let text = "the data directory is a fresh clone (rejoin --clone)";
+        return Err(NoRewind::nothing(RewindRule::FreshClone, text));
+    }
+
+    let text = format!(
+        "the state file (server {}, cluster '{}') does not match this cluster or the data directory {}",
+        last_seen.server_uuid, last_seen.cluster, last_seen.files.datadir
+    );
+    Err(NoRewind::refused(RewindRule::OtherServer, text))
+}
+
+/// Checks that mysqld died with the binlog's in-use flag set, and had not begun to shut down.
+fn check_crashed(server: &StoppedServer<'_>) -> Result<(), NoRewind> {
     // A clean shutdown, crash recovery, or a rotation that hit a full disk clears the flag. In each case the
     // transactions are committed, or about to be.
     if !server.in_use {
@@ -268,18 +309,20 @@ pub fn check_local_state(server: &StoppedServer<'_>) -> Result<WriteConditions, 
             ),
         ));
     }
+
     // A shutdown releases waiting commits, yet leaves the flag set if SIGKILL interrupts it.
-    if last_seen.ending {
+    if server.seen.ending {
         let text = "mysqld was killed during shutdown, which may have released commits waiting for semi-sync";
         return Err(NoRewind::refused(RewindRule::KilledInShutdown, text));
     }
-    let Some(wrote) = last_seen.wrote else {
-        return Err(NoRewind::nothing(
-            RewindRule::NotWritable,
-            "the agent has no record that this server was writable since mysqld last started",
-        ));
-    };
-    // An interrupted crash recovery leaves the flag set, but may have committed transactions.
+    Ok(())
+}
+
+/// Checks that mysqld has not been started again since the incarnation that the state file describes.
+fn check_not_restarted(server: &StoppedServer<'_>) -> Result<(), NoRewind> {
+    let last_seen = server.seen;
+
+    // An interrupted crash recovery leaves the in-use flag set, but may have committed transactions.
     if server.was_started_before() {
         return Err(NoRewind::refused(
             RewindRule::InterruptedRecovery,
@@ -289,6 +332,7 @@ pub fn check_local_state(server: &StoppedServer<'_>) -> Result<WriteConditions, 
             ),
         ));
     }
+
     // Catches a start that bypassed `prestart`, and an incarnation that the agent never observed.
     if server.incarnation != Some(last_seen.incarnation) {
         let text = format!(
@@ -297,11 +341,17 @@ pub fn check_local_state(server: &StoppedServer<'_>) -> Result<WriteConditions, 
         );
         return Err(NoRewind::refused(RewindRule::Restarted, text));
     }
+    Ok(())
+}
+
+/// Checks that each commit was synced to disk and waited for a replica, and that only managed replicas were connected.
+fn check_durability(last_seen: &LastSeen, wrote: WriteConditions) -> Result<(), NoRewind> {
     if !wrote.lossless || !wrote.waited {
         let text = "commits may have returned without a semi-sync acknowledgement (durability was async or degraded, \
              or semi-sync was off)";
         return Err(NoRewind::refused(RewindRule::NotLossless, text));
     }
+
     // Without syncing, a host crash can leave files that are not a prefix of the acknowledged writes.
     if !last_seen.synced {
         return Err(NoRewind::refused(
@@ -309,6 +359,7 @@ pub fn check_local_state(server: &StoppedServer<'_>) -> Result<WriteConditions, 
             "sync_binlog or innodb_flush_log_at_trx_commit was not 1, or the redo log was disabled or not synced",
         ));
     }
+
     if !last_seen.unmanaged_replicas.is_empty() {
         let text = format!(
             "unmanaged replicas were connected and may have received the in-flight commits: {}",
@@ -316,7 +367,7 @@ pub fn check_local_state(server: &StoppedServer<'_>) -> Result<WriteConditions, 
         );
         return Err(NoRewind::refused(RewindRule::UnmanagedReplicas, text));
     }
-    Ok(wrote)
+    Ok(())
 }
 
 /// Where to truncate the binlog.
@@ -330,6 +381,7 @@ pub struct Cut {
     pub whole: u64,
     /// The transactions to roll back.
     pub gtids: GtidSet,
+    /// The number of transactions to roll back.
     pub count: usize,
 }
 
@@ -353,64 +405,31 @@ pub fn cut(
             format!("the new primary lacks {committed}, already committed in an earlier binlog file"),
         ));
     }
+
     let Some(first) = tail.transactions.first() else {
         return Err(NoRewind::nothing(
             RewindRule::NothingMissing,
             "the new primary has every transaction in this server's binlog",
         ));
     };
+
+    let mut gtids = GtidSet::new();
     for transaction in &tail.transactions {
         let gtid = &transaction.gtid;
         // Acknowledgements follow binlog order, so the new primary cannot have got this from our file.
         if !transaction.missing {
-            return Err(NoRewind::refused(
-                RewindRule::NotASuffix,
-                format!(
-                    "the new primary has {gtid} but lacks the earlier transaction {}",
-                    first.gtid
-                ),
-            ));
+            let text = format!(
+                "the new primary has {gtid} but lacks the earlier transaction {}",
+                first.gtid
+            );
+            return Err(NoRewind::refused(RewindRule::NotASuffix, text));
         }
-        // Replicated transactions commit without waiting for semi-sync.
-        if !gtid.of_others(&last_seen.server_uuid).is_empty() {
-            return Err(NoRewind::refused(
-                RewindRule::AlreadyApplied,
-                format!("the new primary lacks {gtid}, which this server has applied and committed"),
-            ));
-        }
-        match &transaction.ending {
-            Ending::Xid | Ending::Definition => {}
-            Ending::XaPrepare if version >= XA_SINCE => {}
-            Ending::XaPrepare => {
-                let (a, b, c) = version;
-                return Err(NoRewind::refused(
-                    RewindRule::XaPrepare,
-                    format!("{gtid} is an XA PREPARE, which MySQL {a}.{b}.{c} would not roll back"),
-                ));
-            }
-            Ending::Other(what) => {
-                return Err(NoRewind::refused(
-                    RewindRule::NotTransactional,
-                    format!("{gtid} is {what}: MySQL might not roll it back"),
-                ));
-            }
-        }
+
+        check_rolls_back(transaction, &last_seen.server_uuid, version)?;
+        gtids = gtids.union(gtid);
     }
-    let gtids = tail
-        .transactions
-        .iter()
-        .fold(GtidSet::new(), |all, transaction| all.union(&transaction.gtid));
-    let received = |server: &ServerRecord| !gtids.subtract(&server.received()).eq(&gtids);
-    let holder = snapshot.agents.values().find(|agent| {
-        let server = agent.record.server.as_ref();
-        server.is_some_and(|server| server.server_uuid != last_seen.server_uuid && received(server))
-    });
-    if let Some(holder) = holder {
-        return Err(NoRewind::refused(
-            RewindRule::ReceivedElsewhere,
-            format!("{} has received some of {gtids}", holder.record.name),
-        ));
-    }
+    check_not_received(snapshot, &gtids, &last_seen.server_uuid)?;
+
     let cut = Cut {
         at: first.at,
         head: tail.head,
@@ -418,7 +437,54 @@ pub fn cut(
         count: tail.transactions.len(),
         gtids,
     };
-    // Checked in release builds too: only a suffix that the new primary lacks may be truncated.
+    assert_safe(&cut, tail, executed);
+    Ok(cut)
+}
+
+/// Checks that the crash recovery of this MySQL `version` rolls `transaction` back once the binlog lacks it.
+fn check_rolls_back(transaction: &Transaction, our_uuid: &str, version: (u16, u16, u16)) -> Result<(), NoRewind> {
+    let gtid = &transaction.gtid;
+
+    // Replicated transactions commit without waiting for semi-sync.
+    let is_replicated = !gtid.of_others(our_uuid).is_empty();
+    if is_replicated {
+        let text = format!("the new primary lacks {gtid}, which this server has applied and committed");
+        return Err(NoRewind::refused(RewindRule::AlreadyApplied, text));
+    }
+
+    match &transaction.ending {
+        Ending::Xid | Ending::Definition => Ok(()),
+        Ending::XaPrepare if version >= XA_SINCE => Ok(()),
+        Ending::XaPrepare => {
+            let (major, minor, patch) = version;
+            let text = format!("{gtid} is an XA PREPARE, which MySQL {major}.{minor}.{patch} would not roll back");
+            Err(NoRewind::refused(RewindRule::XaPrepare, text))
+        }
+        Ending::Other(what) => {
+            let text = format!("{gtid} is {what}: MySQL might not roll it back");
+            Err(NoRewind::refused(RewindRule::NotTransactional, text))
+        }
+    }
+}
+
+/// Checks that no other server reports that it has received any of `gtids`.
+fn check_not_received(snapshot: &ClusterSnapshot, gtids: &GtidSet, our_uuid: &str) -> Result<(), NoRewind> {
+    for agent in snapshot.agents.values() {
+        let Some(server) = &agent.record.server else {
+            continue;
+        };
+
+        let has_received_some = gtids.subtract(&server.received()) != *gtids;
+        if server.server_uuid != our_uuid && has_received_some {
+            let text = format!("{} has received some of {gtids}", agent.record.name);
+            return Err(NoRewind::refused(RewindRule::ReceivedElsewhere, text));
+        }
+    }
+    Ok(())
+}
+
+/// Panics, in release builds too, unless `cut` removes only a suffix that the new primary has not `executed`.
+fn assert_safe(cut: &Cut, tail: &Tail, executed: &GtidSet) {
     assert!(
         cut.gtids.subtract(executed) == cut.gtids,
         "rewind would remove transactions that the new primary has"
@@ -431,5 +497,4 @@ pub fn cut(
         u64::try_from(cut.count) == Ok(cut.gtids.count()),
         "duplicate GTID in the binlog"
     );
-    Ok(cut)
 }

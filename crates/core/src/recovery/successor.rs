@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::rewind::{LastSeen, NoRewind, WriteConditions};
 use crate::eligibility::candidates;
-use crate::model::records::{Master, MemberState, ServerRecord, SourceRecord, Topology};
+use crate::model::message::Message;
+use crate::model::records::{AgentRecord, Member, MemberState, ServerRecord, SourceRecord, Topology};
 use crate::model::rule::RewindRule;
 use crate::model::snapshot::{ClusterSnapshot, Versioned};
 use crate::model::time::Moment;
@@ -31,14 +32,18 @@ pub enum TakeoverProgress {
 /// The server that took over.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewPrimary {
+    /// Its member name.
     pub name: String,
+    /// Its `host:port`.
     pub address: String,
+    /// The UUID that `topology` records for it.
     pub server_uuid: String,
 }
 
 /// Our server, which is down.
 #[derive(Debug, Clone, Copy)]
 pub struct DownServer<'a> {
+    /// Its member name.
     pub name: &'a str,
     /// What the agent last persisted about the server.
     pub seen: &'a LastSeen,
@@ -89,7 +94,9 @@ impl ExitCause {
 /// Whether the recorded exit time still applies. Waiting for ZooKeeper must not use up the time allowed for a failover.
 /// After a zone loses power, the failover can start only once ZooKeeper is back.
 pub fn exit_time_applies(no_rewind: &NoRewind, down: Down) -> bool {
-    down.recorded_cause != ExitCause::Unasked || ExitCause::by(no_rewind) == ExitCause::Unasked
+    let zookeeper_was_unreachable = down.recorded_cause == ExitCause::Unasked;
+    let zookeeper_answers_now = ExitCause::by(no_rewind) == ExitCause::Asked;
+    !(zookeeper_was_unreachable && zookeeper_answers_now)
 }
 
 /// Time limits derived from the configuration.
@@ -99,7 +106,7 @@ pub struct TakeoverTimeouts {
     pub catch_up: Duration,
     /// The time until an election starts: `zookeeper.session_timeout` plus a margin.
     pub begin: Duration,
-    /// The same after a recent failover: `failover.cooldown`.
+    /// The time until an election starts after a recent failover: `failover.cooldown`.
     pub cooldown: Duration,
 }
 
@@ -112,7 +119,7 @@ pub struct TakeoverTimeouts {
 ///   not reachable yet (`SuccessorUnreachable`). Or another server's received set is unknown (`UnknownReceiver`),
 ///   because it has not changed its source, is down, or is still booting. At 500 writes/s this took up to 4 s, longer
 ///   than one `prestart` attempt, and about 1 in 20 killed primaries diverged. The limit is one candidate's time, since
-///   the next leader may need this server's data.
+///   the next candidate may need this server's data.
 /// - The disk was slow (`DiskStalled`, `TimedOut`). The roles are settled, and the file will be cached for the next
 ///   attempt.
 /// - Our agent died with mysqld and could not release the lease, so the others wait for its expiry
@@ -140,6 +147,7 @@ pub fn remaining_delay(no_rewind: &NoRewind, down: Down, timeouts: TakeoverTimeo
         RewindRule::SuccessorLost => timeouts.cooldown + timeouts.catch_up,
         _ => return None,
     };
+
     bound.checked_sub(down.ago).filter(|left| !left.is_zero())
 }
 
@@ -159,90 +167,116 @@ pub fn takeover_progress(
     down_server: DownServer<'_>,
     may_move: MayMove,
 ) -> TakeoverProgress {
-    let DownServer {
-        name: me,
-        seen: last_seen,
-        wrote,
-        ..
-    } = down_server;
-    let never = |rule, why: &str| TakeoverProgress::Never(NoRewind::refused(rule, why));
+    let me = down_server.name;
+    let our_uuid = &down_server.seen.server_uuid;
+    let our_epoch = down_server.wrote.epoch;
+
     let Some(topology) = snapshot.topology.present() else {
-        return never(RewindRule::NotInTopology, "the topology znode is missing or unreadable");
+        let text = "the topology znode is missing or unreadable";
+        return TakeoverProgress::Never(NoRewind::refused(RewindRule::NotInTopology, text));
     };
     let record = &topology.record;
-    if record
+
+    let is_member = record
         .members
         .get(me)
-        .is_none_or(|member| member.server_uuid != last_seen.server_uuid)
-    {
+        .is_some_and(|member| member.server_uuid == *our_uuid);
+    if !is_member {
+        let text = format!("the topology has no member {me} with server_uuid {our_uuid}");
+        return TakeoverProgress::Never(NoRewind::refused(RewindRule::NotInTopology, text));
+    }
+
+    if record.epoch <= our_epoch {
+        return progress_before_promotion(snapshot, topology, me, may_move);
+    }
+    if !record.has_kept_all_since(our_epoch) {
         let text = format!(
-            "the topology has no member {me} with server_uuid {}",
-            last_seen.server_uuid
+            "a promotion after epoch {our_epoch} was forced or not proven lossless, so a rewind could discard \
+             acknowledged commits"
         );
-        return never(RewindRule::NotInTopology, &text);
+        return TakeoverProgress::Never(NoRewind::refused(RewindRule::LossyPromotion, text));
     }
-    let other = record.primary.as_deref().filter(|primary| *primary != me);
-    if record.epoch <= wrote.epoch {
-        if let Some(no_rewind) = taking_over(snapshot, topology, me) {
-            return TakeoverProgress::Unsettled(no_rewind);
-        }
-        // No other server has been promoted. If none ever is, the local data is authoritative.
-        let no_rewind = NoRewind::nothing(
-            RewindRule::NoSuccessor,
-            "no other server has been promoted, so this server keeps its in-flight commits",
-        );
-        let paused = snapshot.lease.record().is_some_and(|lease| lease.paused.is_some());
-        return if may_move.0 && !paused {
-            TakeoverProgress::Unsettled(no_rewind)
-        } else {
-            TakeoverProgress::Never(no_rewind)
-        };
-    }
-    if !record.has_kept_all_since(wrote.epoch) {
-        let text = format!(
-            "a promotion after epoch {} was forced or not proven lossless, so a rewind could discard acknowledged \
-             commits",
-            wrote.epoch
-        );
-        return never(RewindRule::LossyPromotion, &text);
-    }
-    let not_yet = |why: String| {
-        // An attempt that ends between a claim and the first write must not let mysqld start. This was seen with a
-        // repeatedly killed primary.
-        let promoting = taking_over(snapshot, topology, me);
-        let (rule, why) = match snapshot.last_writer() {
-            Some(writer) if writer != me && has_other_candidate(snapshot, me) => (
-                RewindRule::SuccessorLost,
-                format!("{writer} was promoted after this server but is not writable now"),
-            ),
-            _ => (RewindRule::NoWritableSuccessor, why),
-        };
-        TakeoverProgress::Unsettled(promoting.unwrap_or_else(|| NoRewind::refused(rule, why)))
+
+    let primary = match active_successor(snapshot, record, me) {
+        Ok(primary) => primary,
+        Err(why) => return TakeoverProgress::Unsettled(classify_missing_successor(snapshot, topology, me, why)),
     };
-    let Some((name, member)) = other.and_then(|other| record.members.get_key_value(other)) else {
-        return not_yet("no server is writable yet".to_owned());
-    };
-    let is_current = |master: &Versioned<Master>| master.record.name == *name && master.record.epoch == record.epoch;
-    if member.state != MemberState::ReadWrite
-        || !snapshot.master.present().is_some_and(is_current)
-        || record.handover.is_some()
-    {
-        return not_yet(format!("{name} is recorded as the primary but is not active"));
+
+    if let Some(unknown) = unknown_server(snapshot, record, &primary.name, down_server) {
+        let text =
+            format!("cannot determine whether {unknown} received the in-flight commits, whose GTIDs would be reused");
+        return TakeoverProgress::Doubtful(primary, NoRewind::refused(RewindRule::UnknownReceiver, text));
     }
-    let primary = NewPrimary {
+    TakeoverProgress::Settled(primary)
+}
+
+/// Returns the progress of the failover while no epoch has begun after ours.
+fn progress_before_promotion(
+    snapshot: &ClusterSnapshot,
+    topology: &Versioned<Topology>,
+    me: &str,
+    MayMove(is_failover_automatic): MayMove,
+) -> TakeoverProgress {
+    if let Some(no_rewind) = promotion_in_progress(snapshot, topology, me) {
+        return TakeoverProgress::Unsettled(no_rewind);
+    }
+
+    // No other server has been promoted. If none ever is, the local data is authoritative.
+    let no_rewind = NoRewind::nothing(
+        RewindRule::NoSuccessor,
+        "no other server has been promoted, so this server keeps its in-flight commits",
+    );
+    let is_paused = snapshot.lease.record().is_some_and(|lease| lease.paused.is_some());
+    if is_failover_automatic && !is_paused {
+        TakeoverProgress::Unsettled(no_rewind)
+    } else {
+        TakeoverProgress::Never(no_rewind)
+    }
+}
+
+/// Returns the other member that is the writable primary, and is not handing over. The error says why there is none.
+fn active_successor(snapshot: &ClusterSnapshot, topology: &Topology, me: &str) -> Result<NewPrimary, Message> {
+    let other_primary = topology.primary.as_deref().filter(|primary| *primary != me);
+    let Some((name, member)) = other_primary.and_then(|name| topology.members.get_key_value(name)) else {
+        return Err("no server is writable yet".into());
+    };
+
+    let master = snapshot.master.record();
+    let holds_master = master.is_some_and(|master| master.name == *name && master.epoch == topology.epoch);
+    if member.state != MemberState::ReadWrite || !holds_master || topology.handover.is_some() {
+        return Err(format!("{name} is recorded as the primary but is not active").into());
+    }
+
+    Ok(NewPrimary {
         name: name.clone(),
         address: member.address.clone(),
         server_uuid: member.server_uuid.clone(),
-    };
-    match unknown_server(snapshot, record, name, down_server) {
-        None => TakeoverProgress::Settled(primary),
-        Some(unknown) => {
-            let text = format!(
-                "cannot determine whether {unknown} received the in-flight commits, whose GTIDs would be reused"
-            );
-            TakeoverProgress::Doubtful(primary, NoRewind::refused(RewindRule::UnknownReceiver, text))
-        }
+    })
+}
+
+/// Returns the rule that applies when a later epoch has no active primary. `why` is the message to use if nothing more
+/// specific is known.
+fn classify_missing_successor(
+    snapshot: &ClusterSnapshot,
+    topology: &Versioned<Topology>,
+    me: &str,
+    why: Message,
+) -> NoRewind {
+    // An attempt that ends between a claim and the first write must not let mysqld start. This was seen with a
+    // repeatedly killed primary.
+    if let Some(no_rewind) = promotion_in_progress(snapshot, topology, me) {
+        return no_rewind;
     }
+
+    if let Some(writer) = snapshot.last_writer()
+        && writer != me
+        && has_other_candidate(snapshot, me)
+    {
+        let text = format!("{writer} was promoted after this server but is not writable now");
+        return NoRewind::refused(RewindRule::SuccessorLost, text);
+    }
+
+    NoRewind::refused(RewindRule::NoWritableSuccessor, why)
 }
 
 /// Whether another server is a candidate. One whose mysqld is down counts, since it may be back soon.
@@ -255,26 +289,31 @@ fn has_other_candidate(snapshot: &ClusterSnapshot, me: &str) -> bool {
 
 /// Returns `PromotionInProgress` if another server has claimed the role, or leads the election with a quorum and is
 /// applying its relay log.
-fn taking_over(snapshot: &ClusterSnapshot, topology: &Versioned<Topology>, me: &str) -> Option<NoRewind> {
-    let durability = &topology.record.durability;
-    let is_current =
-        |master: &&Versioned<Master>| master.record.name != me && master.record.epoch == topology.record.epoch;
-    if let Some(master) = snapshot.master.present().filter(is_current) {
-        let why = format!("{} is being promoted and is not writable yet", master.record.name);
+fn promotion_in_progress(snapshot: &ClusterSnapshot, topology: &Versioned<Topology>, me: &str) -> Option<NoRewind> {
+    let record = &topology.record;
+    if let Some(master) = snapshot.master.record()
+        && master.name != me
+        && master.epoch == record.epoch
+    {
+        let why = format!("{} is being promoted and is not writable yet", master.name);
         return Some(NoRewind::refused(RewindRule::PromotionInProgress, why));
     }
+
     let locks = snapshot.locks.iter().map(|(sequence, lock)| (*sequence, lock));
-    let counted = quorum::counted(locks, topology.version);
-    let (_, leader) = quorum::leader(&counted).filter(|(_, lock)| lock.record.name != me)?;
-    quorum::check(&counted, durability, topology.record.last_writer.as_deref())
-        .is_ok()
-        .then(|| {
-            let name = &leader.record.name;
-            NoRewind::refused(
-                RewindRule::PromotionInProgress,
-                format!("{name} has won the election and is applying its relay log"),
-            )
-        })
+    let votes = quorum::counted(locks, topology.version);
+    let (_, leading_vote) = quorum::leader(&votes)?;
+    let name = &leading_vote.record.name;
+    if name == me {
+        return None;
+    }
+
+    let has_quorum = quorum::check(&votes, &record.durability, record.last_writer.as_deref()).is_ok();
+    if !has_quorum {
+        return None;
+    }
+
+    let why = format!("{name} has won the election and is applying its relay log");
+    Some(NoRewind::refused(RewindRule::PromotionInProgress, why))
 }
 
 /// Returns a server that may have received transactions from us that its record does not show.
@@ -290,62 +329,95 @@ fn taking_over(snapshot: &ClusterSnapshot, topology: &Versioned<Topology>, me: &
 /// expires. With `sync_replicas: 2`, or outside the sync set, its vote was not needed. A non-member may also have
 /// received from us, whatever its source is now.
 ///
-/// **A member that led a later epoch has nothing that we would roll back**, even if it is down. It had executed all it
-/// received when it claimed the role. That set became the floor, which every later leader had to have (`LossyPromotion`
-/// excludes forced promotions). The current primary lacks the transactions to roll back, so no leader after us had them
-/// or can pass them on. Without this rule, primaries killed in succession would wait for each other, time out and
-/// diverge.
+/// **A member that was the primary of a later epoch has nothing that we would roll back**, even if it is down. It had
+/// executed all it received when it claimed the role. That set became the floor, which every later primary had to have
+/// (`LossyPromotion` excludes forced promotions). The current primary lacks the transactions to roll back, so no
+/// primary after us had them or can pass them on. Without this rule, primaries killed in succession would wait for each
+/// other, time out and diverge.
 fn unknown_server(
     snapshot: &ClusterSnapshot,
     topology: &Topology,
     primary: &str,
     down_server: DownServer<'_>,
 ) -> Option<String> {
-    let DownServer {
-        name: me,
-        seen: last_seen,
-        wrote,
-        published_after,
-    } = down_server;
-    let server = |name: &String| snapshot.agents.get(name).and_then(|agent| agent.record.server.as_ref());
-    let read_since = |server: &ServerRecord| server.last_seen_epoch >= Some(topology.epoch);
-    let published_since = |name: &String| {
+    let mut unknown = Vec::new();
+
+    // An eviction (`Durability::evicted`) does not limit what a member has received. It is recorded before the account
+    // is locked, and the next primary counts the member in the sync set again.
+    for (name, member) in &topology.members {
+        let agent = snapshot.agents.get(name);
+        let is_known = agent.is_some_and(|agent| is_received_set_known(topology, member, agent, down_server));
+        if !is_known {
+            unknown.push(name);
+        }
+    }
+
+    for (name, agent) in &snapshot.agents {
+        if !topology.members.contains_key(name)
+            && let Some(server) = &agent.record.server
+            && !was_probed_in_current_epoch(server, topology)
+        {
+            unknown.push(name);
+        }
+    }
+
+    unknown.retain(|name| *name != down_server.name && *name != primary);
+
+    // Prefer a server without a published observation: it may never report.
+    let has_reported = |name: &str| {
         snapshot
             .agents
             .get(name)
-            .is_some_and(|agent| agent.first_seen >= published_after)
+            .is_some_and(|agent| agent.record.server.is_some())
     };
-    let our_address = topology.members.get(me).map(|member| &member.address);
-    let from_us = |source: &SourceRecord| match &source.server_uuid {
-        Some(uuid) => uuid.eq_ignore_ascii_case(&last_seen.server_uuid),
-        // The channel has never connected, so only the address is known.
-        None => Some(&source.address) == our_address,
+    unknown.into_iter().min_by_key(|name| has_reported(name)).cloned()
+}
+
+/// Returns whether the record of a member's `agent` shows everything that the member has received and that we could
+/// roll back. [`unknown_server`] gives the reasoning.
+fn is_received_set_known(
+    topology: &Topology,
+    member: &Member,
+    agent: &Versioned<AgentRecord>,
+    down_server: DownServer<'_>,
+) -> bool {
+    let Some(server) = &agent.record.server else {
+        return false;
     };
-    let may_receive =
-        |name: &String, source: &SourceRecord| from_us(source) && (source.io_running || !published_since(name));
-    let known = |name: &String, server_uuid: &String| {
-        server(name).is_some_and(|server| {
-            let is_up_to_date =
-                read_since(server) && !server.source.as_ref().is_some_and(|source| may_receive(name, source));
-            server.server_uuid == *server_uuid
-                && (is_up_to_date || server.last_primary_epoch.is_some_and(|led| led > wrote.epoch))
-        })
-    };
-    let members = topology
-        .members
-        .iter()
-        .filter(|(name, member)| !known(name, &member.server_uuid));
-    let unmanaged_replicas = snapshot
-        .agents
-        .keys()
-        .filter(|name| !topology.members.contains_key(*name));
-    let unmanaged_replicas = unmanaged_replicas.filter(|name| server(name).is_some_and(|server| !read_since(server)));
-    // An eviction (`Durability::evicted`) does not limit what a member has received. It is recorded before the account
-    // is locked, and the next primary counts the member in the sync set again.
-    let unknown = members
-        .map(|(name, _)| name)
-        .chain(unmanaged_replicas)
-        .filter(|name| *name != me && *name != primary);
-    // Prefer a server without a published observation: it may never report.
-    unknown.min_by_key(|name| server(name).is_some()).cloned()
+    if server.server_uuid != member.server_uuid {
+        return false;
+    }
+
+    let was_primary_after_us = server
+        .last_primary_epoch
+        .is_some_and(|epoch| epoch > down_server.wrote.epoch);
+    if was_primary_after_us {
+        return true;
+    }
+    if !was_probed_in_current_epoch(server, topology) {
+        return false;
+    }
+
+    match &server.source {
+        Some(source) if is_our_server(source, topology, down_server) => {
+            let was_read_after_our_exit = agent.first_seen >= down_server.published_after;
+            was_read_after_our_exit && !source.io_running
+        }
+        _ => true,
+    }
+}
+
+fn was_probed_in_current_epoch(server: &ServerRecord, topology: &Topology) -> bool {
+    server.last_seen_epoch.is_some_and(|epoch| epoch >= topology.epoch)
+}
+
+/// Returns whether a replica's `source` is the server that is down.
+fn is_our_server(source: &SourceRecord, topology: &Topology, down_server: DownServer<'_>) -> bool {
+    if let Some(uuid) = &source.server_uuid {
+        return uuid.eq_ignore_ascii_case(&down_server.seen.server_uuid);
+    }
+
+    // The channel has never connected, so only the address is known.
+    let our_entry = topology.members.get(down_server.name);
+    our_entry.is_some_and(|member| member.address == source.address)
 }

@@ -9,6 +9,7 @@ use crate::model::message::Message;
 use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Freshness, RejoinProgress, RejoinRecord, Role, ServerRecord, SourceRecord};
+use crate::model::rejoin::CloneRecord;
 use crate::model::results::Enabling;
 use crate::model::server::{DiskSpace, Examined, Health, Process, Server};
 use crate::model::time::{Moment, Wall, milliseconds};
@@ -23,6 +24,11 @@ pub fn agent_record(
 ) -> AgentRecord {
     let outcome = decision.map(|decision| &decision.outcome);
     let lag = decision.map_or(Lag::ByHeartbeat(config.heartbeat_interval), |decision| decision.lag);
+    let published_server = server.facts.as_ref().map(|(facts, read_at)| {
+        let current_lag = lag.of(facts, now.since(*read_at));
+        server_record(server, facts, current_lag, decision, now)
+    });
+
     AgentRecord {
         name: config.name.clone(),
         address: config.address.clone(),
@@ -39,7 +45,7 @@ pub fn agent_record(
         role: outcome.map_or(Role::Unknown, |outcome| outcome.role),
         rule: decision.map_or_else(String::new, |decision| decision.rule.name().to_owned()),
         reason: outcome.map_or(Reason::Starting, |outcome| outcome.reason),
-        detail: outcome.map_or_else(Message::default, |outcome| outcome.detail.clone()),
+        detail: detail_of(outcome),
         needs_operator: outcome.is_some_and(|outcome| outcome.needs_operator),
         proposes: config.durability_settings(),
         limits: config.limits(),
@@ -54,10 +60,7 @@ pub fn agent_record(
         never_degrades: config.degrade.times.is_none(),
         login_denied: server.login_denied,
         rejoin: rejoin_record(server, outcome),
-        server: server
-            .facts
-            .as_ref()
-            .map(|(facts, at)| server_record(server, facts, lag.of(facts, now.since(*at)), decision, now)),
+        server: published_server,
         rotation: server.rotation.clone(),
         fingerprints: &server.fingerprints | &server.guard_fingerprints,
         link: decision.and_then(|decision| decision.link.clone()),
@@ -69,53 +72,83 @@ pub fn agent_record(
 
 /// Reports the unfinished clone if there is one, then a pending request, then the last result.
 fn rejoin_record(server: &Server, outcome: Option<&Outcome>) -> Option<RejoinRecord> {
-    let message = outcome.map_or_else(Message::default, |outcome| outcome.detail.clone());
-    let record = |operation: &str, progress, detail: Message| RejoinRecord {
-        operation: operation.to_owned(),
-        progress,
-        detail,
-        dropped: false,
-        bytes: None,
-        of: None,
-    };
     if let Some(clone) = &server.clone_record {
-        let status = server
-            .cloning
-            .as_ref()
-            .filter(|status| status.status.began != clone.before);
-        // A new request replaces the clone's operation id.
-        let new_operation = server
-            .rejoin
-            .as_ref()
-            .filter(|request| request.clone)
-            .map(|request| &request.operation);
-        // Rule `MonitorClone` has handed the clone over to an operator.
-        let given_up = new_operation.is_none_or(|new_operation| *new_operation == clone.operation)
-            && outcome.is_some_and(|outcome| outcome.reason == Reason::WaitingForRejoin);
-        let progress = if given_up {
-            RejoinProgress::Failed
-        } else {
-            RejoinProgress::Copying
-        };
-        return Some(RejoinRecord {
-            dropped: given_up || clone.dropped || status.is_some_and(|status| status.status.dropped),
-            bytes: status.map(|status| status.status.bytes),
-            of: status.map(|status| status.status.of),
-            ..record(new_operation.unwrap_or(&clone.operation), progress, message)
-        });
+        return Some(clone_progress(server, clone, outcome));
     }
+
     if let Some(request) = &server.rejoin {
-        return Some(record(&request.operation, RejoinProgress::Asked, message));
+        return Some(progress_without_clone(
+            &request.operation,
+            RejoinProgress::Asked,
+            detail_of(outcome),
+        ));
     }
+
     let result = server.rejoined.as_ref()?;
     let progress = if result.done {
         RejoinProgress::Done
     } else {
         RejoinProgress::Failed
     };
-    Some(record(&result.operation, progress, result.detail.clone()))
+    Some(progress_without_clone(
+        &result.operation,
+        progress,
+        result.detail.clone(),
+    ))
 }
 
+/// Reports a clone that has started and is not complete.
+fn clone_progress(server: &Server, clone: &CloneRecord, outcome: Option<&Outcome>) -> RejoinRecord {
+    // MySQL may still show the status of an earlier clone.
+    let status = server
+        .cloning
+        .as_ref()
+        .map(|cloning| &cloning.status)
+        .filter(|status| status.began != clone.before);
+
+    // A new request replaces the clone's operation id.
+    let operation = match &server.rejoin {
+        Some(request) if request.clone => &request.operation,
+        _ => &clone.operation,
+    };
+
+    // Rule `MonitorClone` has handed the clone over to an operator.
+    let awaits_operator = outcome.is_some_and(|outcome| outcome.reason == Reason::WaitingForRejoin);
+    let given_up = awaits_operator && *operation == clone.operation;
+    let progress = if given_up {
+        RejoinProgress::Failed
+    } else {
+        RejoinProgress::Copying
+    };
+
+    RejoinRecord {
+        operation: operation.clone(),
+        progress,
+        detail: detail_of(outcome),
+        dropped: given_up || clone.dropped || status.is_some_and(|status| status.dropped),
+        bytes: status.map(|status| status.bytes),
+        of: status.map(|status| status.of),
+    }
+}
+
+/// Reports a `rejoin` request while no clone is under way.
+fn progress_without_clone(operation: &str, progress: RejoinProgress, detail: Message) -> RejoinRecord {
+    RejoinRecord {
+        operation: operation.to_owned(),
+        progress,
+        detail,
+        dropped: false,
+        bytes: None,
+        of: None,
+    }
+}
+
+/// Returns the message of the latest decision. It is empty before the first one.
+fn detail_of(outcome: Option<&Outcome>) -> Message {
+    outcome.map_or_else(Message::default, |outcome| outcome.detail.clone())
+}
+
+/// Returns what the agent publishes about its server. `facts` is the last reading, which may predate an exit.
 fn server_record(
     server: &Server,
     facts: &ServerFacts,
@@ -127,14 +160,26 @@ fn server_record(
     let may_enable_acks = may_acknowledge || server.actions.enabling != Enabling::No;
     let exited = matches!(server.process, Process::Exited { .. });
     let is_replacing_data = server.clone_record.is_some() || server.has_restore_file;
+
+    // Keep reporting writable (and acknowledging) until proven otherwise, even just after a restart. During a clone
+    // only administrators can write, and their writes are dropped too.
+    let writes_are_dropped = is_replacing_data && facts.read_only;
+    let writable = facts.writable() && !exited && !writes_are_dropped;
+
+    // Once `skip_replica_start` is persisted, mysqld restarts with replication stopped.
+    let restarts_without_replication = exited && facts.persisted_read_only;
+    let acknowledges = !restarts_without_replication && (may_enable_acks || facts.semi_sync.may_acknowledge());
+
+    // A new primary keeps its stopped channel for a while.
+    let lag_ms = if facts.writable() { None } else { lag.map(milliseconds) };
+    let commit_delay_us = server.commit_delay.as_micros() as u64;
+
     ServerRecord {
         server_uuid: facts.server_uuid.clone(),
         server_id: facts.server_id,
         version: facts.version.clone(),
         healthy: server.health.is_up(),
-        // Keep reporting writable (and acknowledging) until proven otherwise, even just after a restart. During a clone
-        // only administrators can write, and their writes are dropped too.
-        writable: facts.writable() && !exited && !(is_replacing_data && facts.read_only),
+        writable,
         read_only: facts.read_only,
         executed: facts.executed.clone(),
         retrieved: facts
@@ -143,28 +188,22 @@ fn server_record(
             .map(|channel| channel.retrieved.clone())
             .unwrap_or_default(),
         source: facts.channel.as_ref().map(source_record),
-        // A new primary keeps its stopped channel for a while.
-        lag_ms: lag.filter(|_| !facts.writable()).map(milliseconds),
+        lag_ms,
         probe_age_ms: decision
             .and_then(|decision| decision.target_probed_at)
             .map(|at| milliseconds(now.since(at))),
         reading_age_ms: server.facts.as_ref().map(|(_, at)| milliseconds(now.since(*at))),
         apply_rate: server.apply_rate.per_second(),
-        commit_delay_us: Some(server.commit_delay.as_micros() as u64).filter(|delay| *delay > 0),
+        commit_delay_us: (commit_delay_us > 0).then_some(commit_delay_us),
         replicas: facts.replicas.clone(),
-        blocked: match &server.health {
-            Health::Slow { why } => Some(why.clone().context("the server is slow")),
-            Health::Blocked { by } => Some(by.clone()),
-            Health::Unreachable { why } | Health::Failed { why, .. } => Some(why.clone()),
-            Health::Healthy | Health::Unknown => None,
-        },
+        blocked: health_problem(&server.health),
         // No replica can connect in `offline_mode`.
-        unacknowledged: match server.unacknowledged.is_some() && facts.writable() {
-            true => facts.committing.clone(),
-            false => GtidSet::new(),
+        unacknowledged: if server.unacknowledged.is_some() && facts.writable() {
+            facts.committing.clone()
+        } else {
+            GtidSet::new()
         },
-        // Once `skip_replica_start` is persisted, mysqld restarts with replication stopped.
-        acknowledges: !(exited && facts.persisted_read_only) && (may_enable_acks || facts.semi_sync.may_acknowledge()),
+        acknowledges,
         acknowledging: !exited && facts.semi_sync.replica.is_some_and(|replica| replica.active),
         unmanaged_semi_sync: decision.and_then(|decision| decision.unmanaged.clone()),
         errant: server.errant.clone(),
@@ -200,6 +239,16 @@ fn server_record(
     }
 }
 
+/// Returns why the server is slow, blocked or down. `None` if it is healthy, or its health is unknown.
+fn health_problem(health: &Health) -> Option<Message> {
+    match health {
+        Health::Slow { why } => Some(why.clone().context("the server is slow")),
+        Health::Blocked { by } => Some(by.clone()),
+        Health::Unreachable { why } | Health::Failed { why, .. } => Some(why.clone()),
+        Health::Healthy | Health::Unknown => None,
+    }
+}
+
 /// Returns the binlog scan result if it matches the current errant set.
 fn examined(server: &Server) -> Option<&Examined> {
     server
@@ -208,15 +257,18 @@ fn examined(server: &Server) -> Option<&Examined> {
         .filter(|examined| examined.extra == server.errant && !server.errant.is_empty())
 }
 
+/// Returns what the agent publishes about a replication channel. An error of the applier hides one of the IO thread.
 fn source_record(channel: &Channel) -> SourceRecord {
     let error = [&channel.sql_error, &channel.io_error]
         .into_iter()
         .find(|error| !error.is_empty())
         .cloned();
+    let is_source_known = !channel.source_uuid.is_empty();
+
     SourceRecord {
         address: channel.source.clone(),
         user: channel.user.clone(),
-        server_uuid: Some(channel.source_uuid.clone()).filter(|uuid| !uuid.is_empty()),
+        server_uuid: is_source_known.then(|| channel.source_uuid.clone()),
         io_running: channel.io == IoThread::Yes,
         sql_running: channel.sql_running,
         applier_failed: !channel.sql_running && channel.sql_errno != 0,

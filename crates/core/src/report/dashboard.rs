@@ -10,6 +10,7 @@ use crate::model::message::Message;
 use crate::model::records::{Durability, DurabilityMode, HistoryRecord, ServerRecord, SourceRecord};
 use crate::readiness::Forecast;
 
+/// Everything that the page shows. It is served as JSON at `/ui/state`.
 #[derive(Debug, Serialize)]
 pub struct Dashboard {
     cluster: String,
@@ -79,6 +80,17 @@ struct DiagramNode {
     channel: Option<Channel>,
 }
 
+impl DiagramNode {
+    fn unconnected(member: Option<usize>, name: &str) -> Self {
+        Self {
+            member,
+            name: name.to_owned(),
+            parent: None,
+            channel: None,
+        }
+    }
+}
+
 #[derive(Debug, Serialize)]
 struct Channel {
     source: String,
@@ -87,94 +99,113 @@ struct Channel {
 }
 
 impl Dashboard {
-    /// `history` is oldest first. `agent` is the local agent's name.
+    /// Builds the page's content. `history` is oldest first, and `agent` is the local agent's name. `stale` says why
+    /// the content is out of date, if it is.
     pub fn new(status: &Status, history: Option<&[HistoryRecord]>, agent: &str, stale: Option<String>) -> Self {
         let mut messages = Messages::new(&status.members);
-        let (problems, warnings) = (messages.condense(&status.problems), messages.condense(&status.warnings));
-        let health = match (problems.len() as u64, warnings.len() as u64) {
-            (0, 0) => Notice::new(Level::Good, "healthy"),
-            (0, count) => Notice::new(Level::Warning, plural(count, "warning")),
-            (count, _) => Notice::new(Level::Problem, plural(count, "problem")),
+        let problems = messages.condense(&status.problems);
+        let warnings = messages.condense(&status.warnings);
+
+        let health = if !problems.is_empty() {
+            Notice::new(Level::Problem, plural(problems.len() as u64, "problem"))
+        } else if !warnings.is_empty() {
+            Notice::new(Level::Warning, plural(warnings.len() as u64, "warning"))
+        } else {
+            Notice::new(Level::Good, "healthy")
         };
+
         let problems = problems.into_iter().map(|problem| Notice::new(Level::Problem, problem));
-        let durability = status
-            .topology
-            .as_ref()
-            .map(|topology| durability_tile(&topology.durability));
-        let link = status.link.as_ref().map(link_tile);
+        let warnings = warnings.into_iter().map(|warning| Notice::new(Level::Warning, warning));
         Self {
             cluster: status.cluster.clone(),
             agent: agent.to_owned(),
             stale,
             health,
-            tiles: [
-                Some(primary_tile(status)),
-                status.failover.as_ref().map(failover_tile),
-                durability,
-                link,
-            ]
-            .into_iter()
-            .flatten()
-            .chain(status.topology.as_ref().map(|_| data_tile(&status.members)))
-            .collect(),
-            notices: problems
-                .chain(warnings.into_iter().map(|warning| Notice::new(Level::Warning, warning)))
-                .collect(),
+            tiles: tiles(status),
+            notices: problems.chain(warnings).collect(),
             columns: COLUMNS,
-            members: status.members.iter().map(|each| member(status, each)).collect(),
+            members: status.members.iter().map(|member| member_row(status, member)).collect(),
             diagram: diagram(status),
             history: history.map(|records| records.iter().rev().map(RoleChange::of).collect()),
         }
     }
 }
 
+/// Returns the tiles that apply to this cluster, in the order in which the page shows them.
+fn tiles(status: &Status) -> Vec<Tile> {
+    let mut tiles = vec![primary_tile(status)];
+    if let Some(forecast) = &status.failover {
+        tiles.push(failover_tile(forecast));
+    }
+    if let Some(topology) = &status.topology {
+        tiles.push(durability_tile(&topology.durability));
+    }
+    if let Some(link) = &status.link {
+        tiles.push(link_tile(link));
+    }
+    if status.topology.is_some() {
+        tiles.push(data_tile(&status.members));
+    }
+    tiles
+}
+
 fn primary_tile(status: &Status) -> Tile {
     let name = status.topology.as_ref().and_then(|topology| topology.primary.as_ref());
     let primary = status.members.iter().find(|member| Some(&member.name) == name);
-    let since = status.since.as_ref().zip(status.reason.as_ref());
-    let since = since.map(|(since, reason)| format!("since {since} ({reason})"));
+    let is_standby = status.link.as_ref().is_some_and(|link| link.standby);
+
+    let mut details = vec![format!("epoch {}", status.epoch)];
+    if let Some(since) = &status.since
+        && let Some(reason) = &status.reason
+    {
+        details.push(format!("since {since} ({reason})"));
+    }
+
     Tile {
-        title: if status.link.as_ref().is_some_and(|link| link.standby) {
-            "Leader"
-        } else {
-            "Primary"
-        },
+        title: if is_standby { "Leader" } else { "Primary" },
         level: primary.map_or(Level::Problem, Level::of_member),
         value: name.map_or("none", String::as_str).to_owned(),
-        details: [format!("epoch {}", status.epoch)].into_iter().chain(since).collect(),
+        details,
     }
 }
 
 fn failover_tile(forecast: &Forecast) -> Tile {
-    let estimate = forecast.ready.then(|| forecast.describe_estimate());
+    let mut details = vec![forecast.text.text().to_owned()];
+    if forecast.ready {
+        details.push(forecast.describe_estimate());
+    }
+
     Tile {
         title: "Readiness",
         level: Level::of_forecast(forecast),
         value: forecast.verdict(),
-        details: [forecast.text.text().to_owned()].into_iter().chain(estimate).collect(),
+        details,
     }
 }
 
+/// Returns the tile with the results of `verify`.
 fn data_tile(members: &[MemberStatus]) -> Tile {
-    let differing: Vec<&str> = members
-        .iter()
-        .filter(|it| !it.differs.is_empty())
-        .map(|it| it.name.as_str())
-        .collect();
-    let (level, value) = match differing[..] {
-        [] if members.iter().all(|member| member.verified_at.is_some()) => (Level::Good, "equal".to_owned()),
-        [] => (Level::Normal, "not verified".to_owned()),
-        _ => (Level::Problem, format!("differs on {}", differing.join(", "))),
-    };
-    let details = display::verified(members)
-        .iter()
-        .map(|when| format!("last verified: {when}"))
-        .collect();
-    Tile {
+    let tile = |level, value| Tile {
         title: "Data",
         level,
         value,
-        details,
+        details: display::verified(members)
+            .iter()
+            .map(|when| format!("last verified: {when}"))
+            .collect(),
+    };
+
+    let differing: Vec<&str> = members
+        .iter()
+        .filter(|member| !member.differs.is_empty())
+        .map(|member| member.name.as_str())
+        .collect();
+    if !differing.is_empty() {
+        tile(Level::Problem, format!("differs on {}", differing.join(", ")))
+    } else if members.iter().all(|member| member.verified_at.is_some()) {
+        tile(Level::Good, "equal".to_owned())
+    } else {
+        tile(Level::Normal, "not verified".to_owned())
     }
 }
 
@@ -194,112 +225,133 @@ fn durability_tile(durability: &Durability) -> Tile {
         durability.sync.join(", ")
     };
     let sync_set = format!("sync set: {sync_set}");
-    let (level, suffix, details) = match durability.mode {
-        DurabilityMode::Async => (Level::Normal, "", vec!["a failover can lose recent writes".to_owned()]),
-        DurabilityMode::Standby => (
-            Level::Normal,
-            "",
-            vec!["lossless after a takeover".to_owned(), sync_set],
-        ),
-        DurabilityMode::Lossless if durability.degraded => (
-            Level::Problem,
-            ", DEGRADED",
-            vec!["commits do not wait for replicas".to_owned(), sync_set],
-        ),
-        DurabilityMode::Lossless => {
-            let waits = format!(
-                "each commit waits for {}",
-                plural(durability.ack_count().into(), "replica")
-            );
-            (Level::Good, "", vec![waits, sync_set])
-        }
-    };
-    Tile {
+
+    let mut tile = Tile {
         title: "Durability",
-        level,
-        value: format!("{}{suffix}", durability.mode),
-        details,
+        level: Level::Normal,
+        value: durability.mode.to_string(),
+        details: Vec::new(),
+    };
+    match durability.mode {
+        DurabilityMode::Async => tile.details = vec!["a failover can lose recent writes".to_owned()],
+        DurabilityMode::Standby => tile.details = vec!["lossless after a takeover".to_owned(), sync_set],
+        DurabilityMode::Lossless if durability.degraded => {
+            tile.level = Level::Problem;
+            tile.value.push_str(", DEGRADED");
+            tile.details = vec!["commits do not wait for replicas".to_owned(), sync_set];
+        }
+        DurabilityMode::Lossless => {
+            let replicas = plural(durability.ack_count().into(), "replica");
+            tile.level = Level::Good;
+            tile.details = vec![format!("each commit waits for {replicas}"), sync_set];
+        }
     }
+    tile
 }
 
-fn member(status: &Status, member: &MemberStatus) -> Member {
-    let decision = member
-        .agent
-        .as_ref()
-        .map(|_| Notice::new(Level::Normal, member.message()));
-    let not_promoted = status.not_promoted.get(&member.name).map(|_| {
+/// Returns a member's row in the server table.
+fn member_row(status: &Status, member: &MemberStatus) -> Member {
+    let mut notes = Vec::new();
+    if member.agent.is_some() {
+        notes.push(Notice::new(Level::Normal, member.message()));
+    }
+    if status.not_promoted.contains_key(&member.name) {
         let verdict = "not eligible for promotion";
-        match display::why_not_promoted(status, member) {
-            Some(why) => Notice::new(Level::Warning, why.clone().context(verdict)),
-            None => Notice::new(Level::Warning, verdict),
-        }
-    });
+        let message = match display::why_not_promoted(status, member) {
+            Some(why) => why.clone().context(verdict),
+            None => Message::new(verdict),
+        };
+        notes.push(Notice::new(Level::Warning, message));
+    }
+
     Member {
         level: Level::of_member(member),
         cells: display::row(member),
         zone: member.agent.as_ref().and_then(|agent| agent.zone.clone()),
         tags: display::tags(member),
-        notes: decision.into_iter().chain(not_promoted).collect(),
+        notes,
     }
-}
-
-fn server(member: &MemberStatus) -> Option<&ServerRecord> {
-    member.agent.as_ref()?.server.as_ref()
 }
 
 /// Connects each server to the source that it reports, which need not be the primary or even a member.
 fn diagram(status: &Status) -> Vec<DiagramNode> {
-    let mut members: Vec<(usize, &MemberStatus)> = status.members.iter().enumerate().collect();
-    members.sort_by_key(|(_, member)| Some(&member.name) != status.primary.as_ref());
-    let node = |member, name: &String| DiagramNode {
-        member,
-        name: name.clone(),
-        parent: None,
-        channel: None,
-    };
-    let mut nodes: Vec<_> = members
-        .iter()
-        .map(|(index, member)| node(Some(*index), &member.name))
-        .collect();
+    let mut primary_first: Vec<(usize, &MemberStatus)> = status.members.iter().enumerate().collect();
+    primary_first.sort_by_key(|(_, member)| Some(&member.name) != status.primary.as_ref());
+
+    // A member has the same index in both lists.
+    let mut members = Vec::new();
+    let mut nodes = Vec::new();
+    for (row, member) in primary_first {
+        members.push(member);
+        nodes.push(DiagramNode::unconnected(Some(row), &member.name));
+    }
+
     // In reverse, so that the edge that closes a cycle is the primary's.
-    for (child, (_, member)) in members.iter().enumerate().rev() {
-        let Some((own, source)) = server(member).and_then(|own| Some((own, own.source.as_ref()?))) else {
-            continue;
+    for (child, member) in members.iter().enumerate().rev() {
+        let Some(server) = member.server() else { continue };
+        let Some(source) = &server.source else { continue };
+
+        let parent = match find_source(&members, source) {
+            Some(index) => index,
+            None => find_or_add_external_source(&mut nodes, &source.address),
         };
-        // An adopted channel may use another address than the advertised one. Its UUID then identifies the source.
-        let has_uuid =
-            |other| server(other).is_some_and(|other| source.server_uuid.as_ref() == Some(&other.server_uuid));
-        let parent = (members.iter().position(|(_, other)| other.address == source.address))
-            .or_else(|| members.iter().position(|(_, other)| has_uuid(other)))
-            .or_else(|| {
-                nodes
-                    .iter()
-                    .position(|other| other.member.is_none() && other.name == source.address)
-            })
-            .unwrap_or_else(|| {
-                nodes.push(node(None, &source.address));
-                nodes.len() - 1
-            });
-        let circular = std::iter::successors(Some(parent), |at| nodes[*at].parent).any(|at| at == child);
-        let (level, state) = channel_state(member, own, source);
-        nodes[child].channel = Some(Channel {
-            source: nodes[parent].name.clone(),
-            level,
-            state,
-        });
-        nodes[child].parent = Some(parent).filter(|_| !circular);
+        nodes[child].channel = Some(channel(member, server, source, &nodes[parent].name));
+
+        let mut ancestors = std::iter::successors(Some(parent), |index| nodes[*index].parent);
+        let closes_cycle = ancestors.any(|ancestor| ancestor == child);
+        if !closes_cycle {
+            nodes[child].parent = Some(parent);
+        }
     }
     nodes
 }
 
-fn channel_state(member: &MemberStatus, server: &ServerRecord, source: &SourceRecord) -> (Level, &'static str) {
-    match (source.io_running, source.sql_running) {
+/// Returns the index of `source` in `members`, or `None` if it is not a member.
+fn find_source(members: &[&MemberStatus], source: &SourceRecord) -> Option<usize> {
+    if let Some(index) = members.iter().position(|member| member.address == source.address) {
+        return Some(index);
+    }
+
+    // An adopted channel may use another address than the advertised one. Its UUID then identifies the source.
+    let uuid = source.server_uuid.as_ref()?;
+    members
+        .iter()
+        .position(|member| member.server().is_some_and(|server| server.server_uuid == *uuid))
+}
+
+/// Returns the index of the node for the non-member at `address`, and adds that node if there is none.
+fn find_or_add_external_source(nodes: &mut Vec<DiagramNode>, address: &str) -> usize {
+    let existing = nodes
+        .iter()
+        .position(|node| node.member.is_none() && node.name == address);
+    if let Some(index) = existing {
+        return index;
+    }
+
+    nodes.push(DiagramNode::unconnected(None, address));
+    nodes.len() - 1
+}
+
+/// Describes a member's replication channel. `source_name` is the name of its source in the diagram.
+fn channel(member: &MemberStatus, server: &ServerRecord, source: &SourceRecord, source_name: &str) -> Channel {
+    let in_state = |level, state| Channel {
+        source: source_name.to_owned(),
+        level,
+        state,
+    };
+
+    if !server.healthy || member.stale_ms.is_some() {
         // The record keeps the last reading of a server that no longer responds.
-        _ if !server.healthy || member.stale_ms.is_some() => (Level::Problem, "unknown"),
-        (false, false) => (Level::Problem, "stopped"),
-        (false, true) => (Level::Problem, "not connected"),
-        (true, false) => (Level::Problem, "applier stopped"),
-        (true, true) if server.acknowledging => (Level::Good, "semi-sync"),
-        (true, true) => (Level::Normal, "async"),
+        in_state(Level::Problem, "unknown")
+    } else if !source.io_running && !source.sql_running {
+        in_state(Level::Problem, "stopped")
+    } else if !source.io_running {
+        in_state(Level::Problem, "not connected")
+    } else if !source.sql_running {
+        in_state(Level::Problem, "applier stopped")
+    } else if server.acknowledging {
+        in_state(Level::Good, "semi-sync")
+    } else {
+        in_state(Level::Normal, "async")
     }
 }

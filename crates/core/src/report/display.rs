@@ -1,6 +1,5 @@
 //! The wording that `status`, `history` and the dashboard share. Each adds only its own layout.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use serde::Serialize;
@@ -15,36 +14,40 @@ use crate::readiness::Forecast;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
+    /// Something is broken or unavailable.
     Problem,
+    /// Something needs attention, but causes no harm yet.
     Warning,
+    /// A desired state that is worth pointing out, such as a writable primary.
     Good,
+    /// No highlighting.
     Normal,
 }
 
 impl Level {
-    /// Problem: unavailable, or no recent agent report. Warning: in maintenance, or not in its desired role.
-    /// Good: writable.
+    /// Returns the level of a member's row in the server table.
     pub fn of_member(member: &MemberStatus) -> Self {
-        let role = member
-            .agent
+        let is_in_planned_maintenance = member
+            .maintenance
             .as_ref()
-            .filter(|_| member.stale_ms.is_none())
-            .map(|agent| agent.role);
-        match (member.state, role) {
-            _ if member
-                .maintenance
-                .as_ref()
-                .is_some_and(|entry| entry.stopping.is_none()) =>
-            {
-                Self::Warning
-            }
-            (Some(MemberState::Na) | None, _) | (_, None) => Self::Problem,
-            (_, role) if role != member.wanted => Self::Warning,
-            (Some(MemberState::ReadWrite | MemberState::Write), _) => Self::Good,
-            (Some(MemberState::Read), _) => Self::Normal,
+            .is_some_and(|entry| entry.stopping.is_none());
+        if is_in_planned_maintenance {
+            return Self::Warning;
+        }
+        let Some(agent) = member.fresh_agent() else {
+            return Self::Problem;
+        };
+
+        let has_intended_role = member.wanted == Some(agent.role);
+        match member.state {
+            Some(MemberState::Na) | None => Self::Problem,
+            Some(_) if !has_intended_role => Self::Warning,
+            Some(MemberState::ReadWrite | MemberState::Write) => Self::Good,
+            Some(MemberState::Read) => Self::Normal,
         }
     }
 
+    /// Returns `Good` if a site switchover would succeed, and otherwise `Warning`.
     pub fn of_link(link: &LinkStatus) -> Self {
         if link.switchover_ready {
             Self::Good
@@ -53,6 +56,7 @@ impl Level {
         }
     }
 
+    /// Returns `Good` if a failover would succeed and is not expected to be slow, and otherwise `Warning`.
     pub fn of_forecast(forecast: &Forecast) -> Self {
         if forecast.ready && !forecast.may_be_slow() {
             Self::Good
@@ -77,52 +81,69 @@ pub const COLUMNS: [&str; 9] = [
 
 /// Returns a member's cells in the server table (`docs/reference/cli.md#status-output`). An unknown value is `-`.
 pub fn row(member: &MemberStatus) -> [String; 9] {
-    let agent = member.agent.as_ref();
-    let server = agent.and_then(|agent| agent.server.as_ref());
+    let server = member.server();
+    let lag_ms = server.and_then(|server| server.lag_ms);
+    let version_number = server.and_then(|server| server.version.split('-').next());
+
     let dash = || "-".to_owned();
     let seconds = |ms: u64| format!("{:.1} s", ms as f64 / 1000.0);
     [
         member.name.clone(),
         member.address.clone(),
-        match (agent, member.wanted) {
-            (None, _) => "no agent".to_owned(),
-            (Some(agent), Some(wanted)) if agent.role != wanted => format!("{} -> {wanted}", agent.role),
-            (Some(agent), _) => agent.role.to_string(),
-        },
+        role_cell(member),
         member.state.map_or_else(dash, |state| state.to_string()),
-        match (member.in_sync_set, server.is_some_and(|server| server.acknowledging)) {
-            (true, true) => "yes".to_owned(),
-            (true, false) => "NO ACK".to_owned(),
-            (false, _) if member.maintenance.is_some() => "maintenance".to_owned(),
-            (false, _) if member.non_sync => "never".to_owned(),
-            (false, _) => dash(),
-        },
-        server.and_then(|server| server.lag_ms).map_or_else(dash, seconds),
+        sync_cell(member).to_owned(),
+        lag_ms.map_or_else(dash, seconds),
         member.unapplied.map_or_else(dash, |count| count.to_string()),
         member.age_ms.map_or_else(dash, seconds),
-        server
-            .and_then(|server| server.version.split('-').next())
-            .map_or_else(dash, str::to_owned),
+        version_number.map_or_else(dash, str::to_owned),
     ]
+}
+
+/// Returns a member's role, followed by its intended role if that is another.
+fn role_cell(member: &MemberStatus) -> String {
+    let Some(agent) = &member.agent else {
+        return "no agent".to_owned();
+    };
+
+    match member.wanted {
+        Some(wanted) if agent.role != wanted => format!("{} -> {wanted}", agent.role),
+        _ => agent.role.to_string(),
+    }
+}
+
+/// Says whether a member of the sync set acknowledges, or why another member is outside it.
+fn sync_cell(member: &MemberStatus) -> &'static str {
+    if member.in_sync_set {
+        let is_acknowledging = member.server().is_some_and(|server| server.acknowledging);
+        if is_acknowledging { "yes" } else { "NO ACK" }
+    } else if member.maintenance.is_some() {
+        "maintenance"
+    } else if member.non_sync {
+        "never"
+    } else {
+        "-"
+    }
 }
 
 /// Says when `verify` last compared the members' data, such as `db1, db2 at 2026-11-30T10:00:00.000Z`.
 pub fn verified(members: &[MemberStatus]) -> Vec<String> {
-    let mut by_time = BTreeMap::<_, Vec<&str>>::new();
+    let mut names_by_time = BTreeMap::<Option<&str>, Vec<&str>>::new();
     for member in members {
-        by_time
-            .entry(Reverse(&member.verified_at))
-            .or_default()
-            .push(&member.name);
+        let verified_at = member.verified_at.as_deref();
+        names_by_time.entry(verified_at).or_default().push(&member.name);
     }
-    let describe = |(Reverse(at), names): (Reverse<&Option<String>>, Vec<&str>)| {
-        format!(
-            "{} {}",
-            names.join(", "),
-            at.as_ref().map_or("never".to_owned(), |at| format!("at {at}"))
-        )
-    };
-    by_time.into_iter().map(describe).collect()
+
+    // The newest comparison comes first, and the members that were never compared come last.
+    let mut lines = Vec::new();
+    for (verified_at, names) in names_by_time.into_iter().rev() {
+        let names = names.join(", ");
+        lines.push(match verified_at {
+            Some(at) => format!("{names} at {at}"),
+            None => format!("{names} never"),
+        });
+    }
+    lines
 }
 
 /// Returns a member's tags as `name=value`.
@@ -135,16 +156,17 @@ pub fn tags(member: &MemberStatus) -> Vec<String> {
         .collect()
 }
 
-/// Returns why a member cannot be promoted, unless the list of problems already shows that.
+/// Returns why a member cannot be promoted. `None` if it can, or if a problem or its maintenance already shows why.
 pub fn why_not_promoted<'a>(status: &'a Status, member: &MemberStatus) -> Option<&'a Message> {
     let is_a_problem = member.agent.as_ref().is_none_or(|agent| {
-        let diverged = agent.reason == Reason::Diverged;
-        diverged || agent.manually_fenced || agent.server.as_ref().is_none_or(|server| !server.healthy)
+        let is_healthy = agent.server.as_ref().is_some_and(|server| server.healthy);
+        agent.reason == Reason::Diverged || agent.manually_fenced || !is_healthy
     });
-    status
-        .not_promoted
-        .get(&member.name)
-        .filter(|_| !is_a_problem && member.maintenance.is_none())
+    if is_a_problem || member.maintenance.is_some() {
+        return None;
+    }
+
+    status.not_promoted.get(&member.name)
 }
 
 /// Removes repetition from the messages of one page.
@@ -154,6 +176,7 @@ pub struct Messages<'a> {
 }
 
 impl<'a> Messages<'a> {
+    /// Starts a page about `members`, on which nothing has been shown yet.
     pub fn new(members: &'a [MemberStatus]) -> Self {
         Self {
             members,
@@ -163,25 +186,33 @@ impl<'a> Messages<'a> {
 
     /// Returns the messages that say something new. Members with the same message share one.
     pub fn condense(&mut self, messages: &[Message]) -> Vec<Message> {
-        let mut groups: Vec<(Vec<&str>, Message)> = Vec::new();
+        let mut groups: Vec<Group<'_>> = Vec::new();
         for message in messages {
             if self.has_shown(message) {
                 continue;
             }
             self.shown.push(message.clone());
-            let Some((name, template)) = self.members.iter().find_map(|member| template(&member.name, message)) else {
-                groups.push((Vec::new(), message.clone()));
+
+            let about_member = self
+                .members
+                .iter()
+                .find_map(|member| group_of_one(&member.name, message));
+            let Some(new) = about_member else {
+                groups.push(Group {
+                    names: Vec::new(),
+                    template: message.clone(),
+                });
                 continue;
             };
-            match groups.iter_mut().find(|(_, other)| *other == template) {
-                Some((names, _)) => names.push(name),
-                None => groups.push((vec![name], template)),
+            match groups.iter_mut().find(|group| group.template == new.template) {
+                Some(group) => group.names.extend(new.names),
+                None => groups.push(new),
             }
         }
 
         groups
             .iter()
-            .map(|(names, template)| fill_in(template, names))
+            .map(|group| fill_in(&group.template, &group.names))
             .collect()
     }
 
@@ -203,9 +234,19 @@ impl<'a> Messages<'a> {
 /// The placeholder for member names in a template.
 const NAMES: &str = "\0";
 
-/// If `message` is about the member `name`, replaces the name with [`NAMES`] as the subject and in a final `on NAME`.
-/// Other mentions stay, because they may be arguments of a command.
-fn template<'a>(name: &'a str, message: &Message) -> Option<(&'a str, Message)> {
+/// The members that have the same message.
+struct Group<'a> {
+    /// Empty if the message is not about a member.
+    names: Vec<&'a str>,
+    /// The message, with [`NAMES`] in place of a member's name.
+    template: Message,
+}
+
+/// Returns a group with only the member `name`, or `None` if `message` is not about that member.
+///
+/// The template has [`NAMES`] as its subject and in a final `on NAME`. Other mentions of the name stay, because they
+/// may be arguments of a command.
+fn group_of_one<'a>(name: &'a str, message: &Message) -> Option<Group<'a>> {
     let rest = message.text().strip_prefix(name)?;
     if !rest.starts_with(": ") && !rest.starts_with(" has ") {
         return None;
@@ -218,7 +259,10 @@ fn template<'a>(name: &'a str, message: &Message) -> Option<(&'a str, Message)> 
         *last_part = format!("{start} on {NAMES}");
     }
 
-    Some((name, hints.into_iter().fold(Message::new(text), Message::with_hint)))
+    Some(Group {
+        names: vec![name],
+        template: hints.into_iter().fold(Message::new(text), Message::with_hint),
+    })
 }
 
 /// Returns `template` with `names` in place of [`NAMES`].
@@ -239,8 +283,11 @@ fn fill_in(template: &Message, names: &[&str]) -> Message {
 /// A history record in words.
 #[derive(Debug, Serialize)]
 pub struct RoleChange {
+    /// The epoch that the change began.
     pub epoch: u64,
+    /// The timestamp of the history record.
     pub at: String,
+    /// Why the roles changed.
     pub cause: Reason,
     /// `db1 -> db2`, or only the new primary if it had no other predecessor.
     pub servers: String,
@@ -256,8 +303,20 @@ pub struct RoleChange {
 }
 
 impl RoleChange {
+    /// Puts a history record into words.
     pub fn of(record: &HistoryRecord) -> Self {
-        let from = record.from.as_ref().filter(|from| **from != record.to);
+        let servers = match &record.from {
+            Some(from) if *from != record.to => format!("{from} -> {}", record.to),
+            _ => record.to.clone(),
+        };
+        let lost = if !record.lost.is_empty() {
+            record.lost.to_string()
+        } else if record.cause == Reason::Forced {
+            "unknown, because it was forced".to_owned()
+        } else {
+            "none known".to_owned()
+        };
+
         let Phases {
             elected,
             caught_up,
@@ -266,28 +325,11 @@ impl RoleChange {
             promoted,
             published,
         } = record.phases;
-        let downtime = match record.writes_stopped_ms {
-            Some(ms @ ..1000.0) => format!("≤ {:.0} ms", ms.ceil()),
-            Some(ms) => format!("≤ {:.1} s", (ms / 100.0).ceil() / 10.0),
-            None => "unknown".to_owned(),
-        };
-        let lost = match record.cause {
-            _ if !record.lost.is_empty() => record.lost.to_string(),
-            Reason::Forced => "unknown, because it was forced".to_owned(),
-            _ => "none known".to_owned(),
-        };
-        let drain = record.drain.map(|drain| {
-            let timed_out = if drain.timed_out { " (timed out)" } else { "" };
-            format!(
-                "drain before the switchover: {} ms{timed_out}, in addition to the downtime",
-                drain.ms
-            )
-        });
         Self {
             epoch: record.epoch,
             at: record.at.0.clone(),
             cause: record.cause,
-            servers: from.map_or_else(|| record.to.clone(), |from| format!("{from} -> {}", record.to)),
+            servers,
             phases: [
                 ("election", elected),
                 ("catch-up", caught_up),
@@ -296,16 +338,37 @@ impl RoleChange {
                 ("promotion", promoted),
                 ("publication", published),
             ],
-            downtime: format!("write downtime: {downtime}"),
+            downtime: format!("write downtime: {}", Self::describe_downtime(record)),
             impact: [
                 format!("sum of the phases: {:.1} ms", record.phases.total()),
                 format!("lost transactions: {lost}"),
             ],
             lost_transactions: !record.lost.is_empty(),
-            notes: drain
-                .into_iter()
-                .chain(record.asked_by.iter().map(|user| format!("requested by: {user}")))
-                .collect(),
+            notes: Self::describe_drain_and_requester(record),
         }
+    }
+
+    /// Says how long writes were stopped at most, rounded up to a millisecond or to a tenth of a second.
+    fn describe_downtime(record: &HistoryRecord) -> String {
+        match record.writes_stopped_ms {
+            Some(ms) if ms < 1000.0 => format!("≤ {:.0} ms", ms.ceil()),
+            Some(ms) => format!("≤ {:.1} s", (ms / 100.0).ceil() / 10.0),
+            None => "unknown".to_owned(),
+        }
+    }
+
+    fn describe_drain_and_requester(record: &HistoryRecord) -> Vec<String> {
+        let mut notes = Vec::new();
+        if let Some(drain) = record.drain {
+            let timed_out = if drain.timed_out { " (timed out)" } else { "" };
+            notes.push(format!(
+                "drain before the switchover: {} ms{timed_out}, in addition to the downtime",
+                drain.ms
+            ));
+        }
+        if let Some(user) = &record.asked_by {
+            notes.push(format!("requested by: {user}"));
+        }
+        notes
     }
 }

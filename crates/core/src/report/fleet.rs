@@ -16,29 +16,37 @@ pub enum ClusterState {
     Down,
     /// `status` would exit with code 1.
     Unhealthy,
-    /// Some records may not be read, and the others show no problem.
+    /// ACLs hide some records, and the others show no problem.
     Unknown,
+    /// There are warnings, but no problems.
     Warning,
+    /// There are neither problems nor warnings.
     Healthy,
 }
 
 /// One element of `status --all --json` (`docs/reference/cli.md#all-clusters`).
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct ClusterSummary {
+    /// The cluster's name.
     pub cluster: String,
+    /// The worst state that applies.
     pub state: ClusterState,
-    /// This and the next three come from `topology`, and are `None` without it.
+    /// The writable server. `None` if there is none, or without `topology`.
     pub primary: Option<String>,
+    /// The current epoch. `None` without `topology`.
     pub epoch: Option<u64>,
+    /// The number of members. `None` without `topology`.
     pub members: Option<usize>,
-    /// The members that clients may use.
+    /// The number of members that clients may use. `None` without `topology`.
     pub available: Option<usize>,
-    /// A standby has no primary, however healthy it is.
+    /// Whether the cluster is a standby. A standby has no primary, however healthy it is.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub standby: bool,
-    /// `None` if the agents' records may not be read.
+    /// Failover readiness. `None` if ACLs hide the agents' records.
     pub failover: Option<Forecast>,
+    /// Current problems, worst first.
     pub problems: Vec<Message>,
+    /// Issues that need attention but cause no harm yet.
     pub warnings: Vec<Message>,
 }
 
@@ -55,18 +63,12 @@ impl ClusterSummary {
         } else {
             ClusterState::Healthy
         };
-        let Status {
-            cluster,
-            failover,
-            problems,
-            warnings,
-            ..
-        } = status;
+
         Self {
-            failover,
-            problems,
-            warnings,
-            ..Self::of_topology(cluster, state, topology)
+            failover: status.failover,
+            problems: status.problems,
+            warnings: status.warnings,
+            ..Self::of_topology(status.cluster, state, topology)
         }
     }
 
@@ -74,11 +76,17 @@ impl ClusterSummary {
     /// `topology` stays unchanged if all agents die.
     pub fn restricted(cluster: String, node: &Node<Topology>) -> Self {
         let topology = node.record();
-        let members = topology.iter().flat_map(|topology| &topology.members);
-        let unavailable = members.filter(|(_, member)| member.state == MemberState::Na);
-        let problems: Vec<Message> = (topology.and_then(topology_problem).into_iter())
-            .chain(unavailable.map(|(name, _)| format!("{name} is not available to clients").into()))
-            .collect();
+
+        let mut problems = Vec::new();
+        if let Some(topology) = topology {
+            problems.extend(topology_problem(topology));
+            for (name, member) in &topology.members {
+                if member.state == MemberState::Na {
+                    problems.push(format!("{name} is not available to clients").into());
+                }
+            }
+        }
+
         let state = match topology {
             Some(topology) if topology.primary.is_none() => ClusterState::Down,
             _ if !problems.is_empty() => ClusterState::Unhealthy,
@@ -89,6 +97,7 @@ impl ClusterSummary {
             _ => Message::new("cannot read the agents' reports: permission denied")
                 .with_hint("use this cluster's zookeeper.auth"),
         };
+
         Self {
             problems,
             warnings: vec![warning],
@@ -96,6 +105,7 @@ impl ClusterSummary {
         }
     }
 
+    /// Returns a summary with only the facts from `topology`, and no findings.
     fn of_topology(cluster: String, state: ClusterState, topology: Option<&Topology>) -> Self {
         let available = |topology: &Topology| {
             topology
@@ -104,6 +114,7 @@ impl ClusterSummary {
                 .filter(|member| member.state != MemberState::Na)
                 .count()
         };
+
         Self {
             cluster,
             state,
@@ -122,10 +133,7 @@ impl ClusterSummary {
 /// Sorts by state. Within a state, clusters that could not fail over come first.
 pub fn sort_worst_first(clusters: &mut [ClusterSummary]) {
     clusters.sort_by_cached_key(|summary| {
-        (
-            summary.state,
-            summary.failover.as_ref().is_none_or(|forecast| forecast.ready),
-            summary.cluster.clone(),
-        )
+        let can_fail_over = summary.failover.as_ref().is_none_or(|forecast| forecast.ready);
+        (summary.state, can_fail_over, summary.cluster.clone())
     });
 }

@@ -27,7 +27,9 @@ const MAX_CYCLE_AGE: Duration = Duration::from_secs(5);
 /// A snapshot of the last control loop cycle.
 #[derive(Debug, Clone)]
 pub struct LoopSnapshot {
+    /// The state that the cycle observed.
     pub view: View,
+    /// What the cycle decided from `view`.
     pub decision: Decision,
     /// When the cycle ran.
     pub at: Moment,
@@ -52,6 +54,7 @@ fn max_probe_age(config: &NodeConfig) -> Duration {
     config.heartbeat_interval + config.heartbeat_timeout * 3
 }
 
+/// The inputs of one health check request. Its methods are the checks.
 #[derive(Debug, Clone, Copy)]
 pub struct HealthCheck<'a> {
     /// The last control loop cycle.
@@ -73,7 +76,8 @@ impl<'a> HealthCheck<'a> {
 
     /// Returns the remaining `failover.cooldown`, if any.
     pub fn cooldown_left(&self) -> Option<Duration> {
-        Some(self.last_cycle.cooldown?.until(self.now)).filter(|left| !left.is_zero())
+        let left = self.last_cycle.cooldown?.until(self.now);
+        if left.is_zero() { None } else { Some(left) }
     }
 
     fn config(&self) -> &'a NodeConfig {
@@ -88,12 +92,14 @@ impl<'a> HealthCheck<'a> {
             Process::Started => return Err(STARTED.into()),
             Process::Alive | Process::Unknown => {}
         }
+
         let (facts, read_at) = self
             .server
             .facts
             .as_ref()
             .ok_or("the agent has not reached MySQL yet")?;
         let age = self.now.since(*read_at);
+
         // A slow server may delay the facts while it answers the liveness query. It must stay in the load balancer.
         let slow = matches!(self.server.health, Health::Slow { .. }) && !self.server.probe_retrying;
         if age > max_probe_age(self.config()) && !slow {
@@ -130,6 +136,7 @@ impl<'a> HealthCheck<'a> {
         if !self.context().may_write() {
             return Err("the lease has expired or is about to expire".into());
         }
+
         let facts = self.fresh_facts()?;
         if self.server.fence.is_active() {
             return Err("the server is being fenced".into());
@@ -137,6 +144,7 @@ impl<'a> HealthCheck<'a> {
         if let Health::Failed { why, .. } = &self.server.health {
             return Err(why.clone());
         }
+
         if facts.accepts_writes() {
             Ok(decision.outcome.detail.clone())
         } else {
@@ -156,47 +164,48 @@ impl<'a> HealthCheck<'a> {
         if outcome.role != Role::Replica && outcome.reason != Reason::NoZookeeper {
             return Err(format!("the server's role is {}", outcome.role).into());
         }
-        if self
-            .last_cycle
-            .view
-            .snapshot
-            .maintenance_of(&self.config().name)
-            .is_some()
-        {
+        let snapshot = &self.last_cycle.view.snapshot;
+        if snapshot.maintenance_of(&self.config().name).is_some() {
             return Err("the server is in maintenance, or is shutting down".into());
         }
+
         self.responds()?;
         let facts = self.fresh_facts()?;
         if facts.writable() || facts.offline_mode {
             return Err("the server is writable or in offline_mode".into());
         }
+
         let member = self.context().member().ok_or("the server is not a cluster member")?;
+        self.check_data()?;
+
+        let channel = facts.channel.as_ref().ok_or("replication is not configured")?;
+        if !channel.sql_running {
+            return Err("the applier is not running".into());
+        }
+        let has_reads = member.state != MemberState::Na;
+        if let Some(why) = self.last_cycle.decision.freshness.why_no_reads(has_reads) {
+            return Err(why.into());
+        }
+
+        self.check_lag(filter)?;
+        self.check_tags(filter)?;
+        Ok(outcome.detail.clone())
+    }
+
+    /// Checks that nothing known about this replica's data rules out reads.
+    fn check_data(&self) -> Result<(), Message> {
         if !self.server.errant.is_empty() {
             return Err(format!("the server has errant transactions: {}", self.server.errant).into());
         }
         if self.last_cycle.decision.lacks_rows {
             return Err(Message::new("the server may lack rows").with_hint("see 'mysql-ha-agent status'"));
         }
+
         let topology = self.last_cycle.view.snapshot.topology.record();
         if topology.is_some_and(|topology| verification::withholds_reads(topology, &self.config().name)) {
             return Err(Message::new("the server's data differs").with_hint("see 'mysql-ha-agent status'"));
         }
-        let Some(channel) = &facts.channel else {
-            return Err("replication is not configured".into());
-        };
-        if !channel.sql_running {
-            return Err("the applier is not running".into());
-        }
-        if let Some(why) = self
-            .last_cycle
-            .decision
-            .freshness
-            .why_no_reads(member.state != MemberState::Na)
-        {
-            return Err(why.into());
-        }
-        self.matches(filter)?;
-        Ok(self.last_cycle.decision.outcome.detail.clone())
+        Ok(())
     }
 
     /// Checks that this server can serve reads, as the primary or as a replica.
@@ -206,7 +215,10 @@ impl<'a> HealthCheck<'a> {
     pub fn is_readable(&self, filter: &ReplicaFilter) -> Verdict {
         match self.accepts_writes() {
             // A primary does not lag.
-            Ok(text) => self.has_tags(filter).map(|()| text),
+            Ok(text) => {
+                self.check_tags(filter)?;
+                Ok(text)
+            }
             Err(_) => self.replicates(filter),
         }
     }
@@ -217,21 +229,27 @@ impl<'a> HealthCheck<'a> {
         self.last_cycle.decision.lag.of(facts, self.now.since(*read_at))
     }
 
-    fn matches(&self, filter: &ReplicaFilter) -> Result<(), Message> {
-        if let Some(max_lag) = filter.lag {
-            match self.lag() {
-                None => return Err("replication lag is unknown".into()),
-                Some(lag) if lag > max_lag => return Err(format!("replication lag is {}", written(lag)).into()),
-                Some(_) => {}
-            }
+    /// Checks that the replication lag is within the filter's limit, if it has one.
+    fn check_lag(&self, filter: &ReplicaFilter) -> Result<(), Message> {
+        let Some(max_lag) = filter.lag else {
+            return Ok(());
+        };
+
+        let lag = self.lag().ok_or("replication lag is unknown")?;
+        if lag > max_lag {
+            return Err(format!("replication lag is {}", written(lag)).into());
         }
-        self.has_tags(filter)
+        Ok(())
     }
 
-    fn has_tags(&self, filter: &ReplicaFilter) -> Result<(), Message> {
-        let tags = &self.config().tags;
-        let other = filter.tags.iter().find(|(name, value)| tags.get(*name) != Some(value));
-        other.map_or(Ok(()), |(name, value)| Err(format!("tag {name} is not {value}").into()))
+    /// Checks that this server has every tag that the filter requires.
+    fn check_tags(&self, filter: &ReplicaFilter) -> Result<(), Message> {
+        for (name, value) in &filter.tags {
+            if self.config().tags.get(name) != Some(value) {
+                return Err(format!("tag {name} is not {value}").into());
+            }
+        }
+        Ok(())
     }
 
     /// Checks that the control loop is running.

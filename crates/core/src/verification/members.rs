@@ -11,17 +11,19 @@ pub fn of<'a>(topology: &'a Topology, name: &str) -> Option<&'a Verification> {
         .filter(|record| record.server_uuid == member.server_uuid)
 }
 
-/// Returns the primary, or the last one.
+/// Returns the name of the primary, or of the last writer while there is no primary.
 pub(super) fn head(topology: &Topology) -> Option<&str> {
     topology.primary.as_deref().or(topology.last_writer.as_deref())
 }
 
+/// Returns the variants of the primary or last writer. They are empty if it has no record.
 pub(super) fn head_variants(topology: &Topology) -> Variants {
     let record = head(topology).and_then(|name| of(topology, name));
     record.map(|record| record.variants.clone()).unwrap_or_default()
 }
 
-/// Returns a member's record. A new one starts with the `source`'s variants.
+/// Returns a member's record for an update. If its current server has none, creates one with the variants of `source`.
+/// Returns `None` if `name` is not a member.
 pub(super) fn entry<'a>(topology: &'a mut Topology, name: &str, source: &Variants) -> Option<&'a mut Verification> {
     if of(topology, name).is_none() {
         let server_uuid = topology.members.get(name)?.server_uuid.clone();

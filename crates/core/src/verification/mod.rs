@@ -33,57 +33,79 @@ pub(crate) struct Weight {
 /// How a member differs in each object.
 type Differences = BTreeMap<String, Kind>;
 
-/// Returns the variants that count as right: a standby's source's, or else the primary's unless it is outvoted.
+/// Returns the variants that count as right. They are the primary's, except where the replicas outvote it. On a standby
+/// they are those of its source, which has no tokens, so the result is empty.
 fn reference(topology: &Topology) -> Variants {
     if topology.standby().is_some() {
         return Variants::new();
     }
 
     let primary = head_variants(topology);
-    let names = topology.members.keys().filter(|name| head(topology) != Some(name));
-    let replicas: Vec<&Verification> = names.filter_map(|name| of(topology, name)).collect();
-    let objects = primary
+    let replicas: Vec<&Verification> = topology
+        .members
         .keys()
-        .chain(replicas.iter().flat_map(|record| record.variants.keys()));
-    let right = |object: &String| {
-        let variants = outvoting(&replicas, object, primary.get(object)).map_or(&primary, |record| &record.variants);
-        Some((object.clone(), variants.get(object)?.clone()))
-    };
-    objects.filter_map(right).collect()
+        .filter(|name| head(topology) != Some(name))
+        .filter_map(|name| of(topology, name))
+        .collect();
+    let replica_objects = replicas.iter().flat_map(|record| record.variants.keys());
+
+    let mut reference = Variants::new();
+    for object in primary.keys().chain(replica_objects) {
+        let right_variant = match outvoting(&replicas, object, primary.get(object)) {
+            Some(replica) => replica.variants.get(object),
+            None => primary.get(object),
+        };
+        if let Some(variant) = right_variant {
+            reference.insert(object.clone(), variant.clone());
+        }
+    }
+    reference
 }
 
 /// Returns a replica that is taken to be right about `object`, against the `primary`'s variant. It has rows that the
 /// primary lacks, an independent witness agrees with it, and no replica agrees with the primary.
 fn outvoting<'a>(replicas: &[&'a Verification], object: &str, primary: Option<&String>) -> Option<&'a Verification> {
-    // Clones of one server share its faults, and those of cloning.
-    let witnesses = |variant: Option<&String>| {
-        let holders = replicas.iter().filter(|record| record.variants.get(object) == variant);
-        holders.map(|record| record.origin()).collect::<BTreeSet<_>>().len()
-    };
-    if witnesses(primary) > 0 {
+    const MIN_WITNESSES: usize = 2;
+
+    if count_witnesses(replicas, object, primary) > 0 {
         return None;
     }
 
     let best = replicas
         .iter()
-        .max_by_key(|record| witnesses(record.variants.get(object)))?;
+        .max_by_key(|record| count_witnesses(replicas, object, record.variants.get(object)))?;
     let variant = best.variants.get(object);
+    if count_witnesses(replicas, object, variant) < MIN_WITNESSES {
+        return None;
+    }
+
     let is_intended = best.accepted.contains(object);
-    (witnesses(variant) >= 2 && has_own_rows(variant, primary) && !is_intended).then_some(best)
+    if is_intended || !may_have_extra_rows(variant, primary) {
+        return None;
+    }
+    Some(best)
+}
+
+/// Counts the independent replicas that have this `variant` of `object`. Clones of one server count once, because they
+/// share its faults and any that cloning causes.
+fn count_witnesses(replicas: &[&Verification], object: &str, variant: Option<&String>) -> usize {
+    let origins: BTreeSet<&str> = replicas
+        .iter()
+        .filter(|record| record.variants.get(object) == variant)
+        .map(|record| record.origin())
+        .collect();
+    origins.len()
 }
 
 /// Returns whether the variant `one` may have rows that `other` lacks.
-fn has_own_rows(one: Option<&String>, other: Option<&String>) -> bool {
+fn may_have_extra_rows(one: Option<&String>, other: Option<&String>) -> bool {
     matches!(relation(one, other), Some(Kind::ExtraRows | Kind::ChangedRows))
 }
 
 /// Returns whether an operator has accepted that this member and the primary differ in `object`.
 pub fn is_accepted(topology: &Topology, name: &str, object: &str) -> bool {
-    let mut records = head(topology)
-        .into_iter()
-        .chain([name])
-        .filter_map(|name| of(topology, name));
-    records.any(|record| record.accepted.contains(object))
+    let is_accepted_on = |member: &str| of(topology, member).is_some_and(|record| record.accepted.contains(object));
+    is_accepted_on(name) || head(topology).is_some_and(is_accepted_on)
 }
 
 /// Returns how a member differs from `other`, without what has been accepted.
@@ -92,15 +114,19 @@ fn compared_with(topology: &Topology, name: &str, other: &Variants) -> Differenc
         return Differences::new();
     };
 
-    let objects = variants
-        .keys()
-        .chain(other.keys())
-        .filter(|object| !is_accepted(topology, name, object));
-    objects
-        .filter_map(|object| Some((object.clone(), relation(variants.get(object), other.get(object))?)))
-        .collect()
+    let mut differences = Differences::new();
+    for object in variants.keys().chain(other.keys()) {
+        if is_accepted(topology, name, object) {
+            continue;
+        }
+        if let Some(kind) = relation(variants.get(object), other.get(object)) {
+            differences.insert(object.clone(), kind);
+        }
+    }
+    differences
 }
 
+/// Returns how a member differs from the variants that count as right, without what has been accepted.
 fn faults(topology: &Topology, name: &str) -> Differences {
     compared_with(topology, name, &reference(topology))
 }
@@ -110,7 +136,7 @@ fn affects_rows(differences: &Differences) -> bool {
 }
 
 /// Returns the objects in which a member's data is taken to be wrong.
-pub fn differences(topology: &Topology, name: &str) -> BTreeSet<String> {
+pub(crate) fn differences(topology: &Topology, name: &str) -> BTreeSet<String> {
     faults(topology, name).into_keys().collect()
 }
 
@@ -124,6 +150,7 @@ pub(crate) fn rows_differ(topology: &Topology, name: &str) -> bool {
     affects_rows(&faults(topology, name)) || affects_rows(&compared_with(topology, name, &head_variants(topology)))
 }
 
+/// Counts the objects in which a member's data is taken to be wrong, by the kind of difference.
 pub(crate) fn weight(topology: &Topology, name: &str) -> Weight {
     let mut weight = Weight::default();
     for kind in faults(topology, name).values() {
@@ -148,8 +175,9 @@ pub(crate) fn incomplete_objects(topology: &Topology, name: &str) -> Vec<String>
     differences.into_keys().collect()
 }
 
-/// Returns the objects in which a member may have rows that the primary lacks, or a standby's source. Accepted
-/// differences count too. Another replica is no safe copy: it is not compared with this one, and may be erased next.
+/// Returns the objects in which a member may have rows that the primary lacks (on a standby, that its source lacks).
+/// Accepted differences count too. Another replica is not a safe copy: it is not compared with this one, and may be
+/// erased next.
 pub(crate) fn last_copies(topology: &Topology, name: &str) -> Vec<String> {
     let Some(Verification { variants, .. }) = of(topology, name) else {
         return Vec::new();
@@ -163,7 +191,7 @@ pub(crate) fn last_copies(topology: &Topology, name: &str) -> Vec<String> {
     let objects: BTreeSet<&String> = variants.keys().chain(source.keys()).collect();
     objects
         .into_iter()
-        .filter(|object| has_own_rows(variants.get(*object), source.get(*object)))
+        .filter(|object| may_have_extra_rows(variants.get(*object), source.get(*object)))
         .cloned()
         .collect()
 }
@@ -172,14 +200,23 @@ pub(crate) fn last_copies(topology: &Topology, name: &str) -> Vec<String> {
 pub fn loss(topology: &Topology, name: &str) -> Option<String> {
     let primary = head(topology)?;
     let objects = compared_with(topology, name, &of(topology, primary)?.variants);
-    (!objects.is_empty()).then(|| format!("{primary}'s version of {}, which differs on {name}", list(&objects)))
+    if objects.is_empty() {
+        return None;
+    }
+
+    Some(format!(
+        "{primary}'s version of {}, which differs on {name}",
+        list(&objects)
+    ))
 }
 
 /// Names a few objects, those with differing rows first.
 fn list(differences: &Differences) -> String {
     const NAMED: usize = 3;
+
     let mut names: Vec<&str> = differences.keys().map(String::as_str).collect();
     names.sort_by_key(|name| (differences[*name] == Kind::Definition, recording::is_overflow(name)));
+
     if names.len() > NAMED {
         return format!("{} and {} more", names[..NAMED].join(", "), names.len() - NAMED);
     }
@@ -188,15 +225,18 @@ fn list(differences: &Differences) -> String {
 
 /// Returns whether a replica gets no reads, because another replica with better data has them.
 pub(crate) fn withholds_reads(topology: &Topology, name: &str) -> bool {
-    let mut others = topology
-        .members
-        .iter()
-        .filter(|(other, _)| head(topology) != Some(other));
-    head(topology) != Some(name)
-        && others.any(|(other, it)| it.state == MemberState::Read && !it.non_sync && is_worse(topology, name, other))
+    let primary = head(topology);
+    if primary == Some(name) {
+        return false;
+    }
+
+    topology.members.iter().any(|(other, member)| {
+        let is_readable_replica = primary != Some(other) && member.state == MemberState::Read;
+        is_readable_replica && !member.non_sync && is_worse(topology, name, other)
+    })
 }
 
-/// Describes a member whose data differs, with the repair.
+/// Describes how a member's data is wrong, with hints on the repair. `None` if it is not known to be wrong.
 pub fn finding(topology: &Topology, name: &str) -> Option<Message> {
     let faults = faults(topology, name);
     if faults.is_empty() {
@@ -215,7 +255,7 @@ pub fn finding(topology: &Topology, name: &str) -> Option<Message> {
         return Some(Message::new(problem).with_hint(hint).and("no row is known to differ"));
     }
 
-    let (repair, alternative) = row_repair(topology, name, primary);
+    let RowRepair { repair, alternative } = row_repair(topology, name, primary);
     let alternative = alternative.unwrap_or_default();
     let message = if last_copies(topology, name).is_empty() {
         Message::new(problem)
@@ -232,9 +272,16 @@ pub fn finding(topology: &Topology, name: &str) -> Option<Message> {
     Some(message)
 }
 
+/// The hints on how to repair a member whose rows differ.
+struct RowRepair {
+    repair: String,
+    /// What to do if `repair` does not apply.
+    alternative: Option<String>,
+}
+
 /// Returns the repair for a member whose rows differ, and any alternative. Each clone in them must pass
 /// [`crate::recovery::gate`].
-fn row_repair(topology: &Topology, name: &str, primary: &str) -> (String, Option<String>) {
+fn row_repair(topology: &Topology, name: &str, primary: &str) -> RowRepair {
     let durability = &topology.durability;
     let others = durability.sync.iter().filter(|other| *other != name).count();
     let commits_need_it = topology.is_lossless() && !durability.degraded && !durability.is_enough(others);
@@ -248,13 +295,22 @@ fn row_repair(topology: &Topology, name: &str, primary: &str) -> (String, Option
         let repair = "run 'mysql-ha-agent standby follow --clone' on the standby, which replaces its data";
         let alternative =
             "if the source cannot be cloned, start again from a dump (docs/guides/standby.md#from-a-dump)";
-        (repair.to_owned(), Some(alternative.to_owned()))
+        RowRepair {
+            repair: repair.to_owned(),
+            alternative: Some(alternative.to_owned()),
+        }
     } else if name == primary {
         let repair = format!("if the replicas are right, run 'mysql-ha-agent promote', and then {clone} on {name}");
         let alternative =
             format!("if {name} is right, run 'mysql-ha-agent rejoin --clone --from {name}' on each replica");
-        (repair, Some(alternative))
+        RowRepair {
+            repair,
+            alternative: Some(alternative),
+        }
     } else {
-        (format!("run {clone} on {name}"), None)
+        RowRepair {
+            repair: format!("run {clone} on {name}"),
+            alternative: None,
+        }
     }
 }

@@ -15,6 +15,7 @@ pub const MAX_OBJECTS: usize = 20;
 const OTHER_TABLES: &str = "(others)";
 const OTHER_DEFINITIONS: &str = "(other definitions)";
 
+/// Returns whether `object` is one of the names that stand for all objects beyond [`MAX_OBJECTS`].
 pub(super) fn is_overflow(object: &str) -> bool {
     object == OTHER_TABLES || object == OTHER_DEFINITIONS
 }
@@ -23,15 +24,20 @@ pub(super) fn is_overflow(object: &str) -> bool {
 pub struct Compared<'a> {
     /// The objects that differ. A definition must have another name than the rows of its table.
     pub differences: BTreeMap<String, Deviation>,
-    /// Those of them that an operator has accepted.
+    /// The differing objects that an operator has accepted.
     pub accepted: BTreeSet<String>,
     /// Whether an object was compared in full.
     pub covers: Box<dyn Fn(&str) -> bool + 'a>,
-    /// Whether everything was.
+    /// Whether all objects were compared in full.
     pub is_complete: bool,
 }
 
 impl Compared<'_> {
+    fn has_unaccepted_difference(&self, object: &str) -> bool {
+        self.differences.contains_key(object) && !self.accepted.contains(object)
+    }
+
+    /// Returns whether `object` was compared in full. Only a complete comparison covers the overflow entries.
     fn covers(&self, object: &str) -> bool {
         if is_overflow(object) {
             self.is_complete
@@ -45,9 +51,11 @@ impl Compared<'_> {
 /// standby's source.
 pub fn recorded(topology: &Topology, results: &BTreeMap<&str, Compared<'_>>, at: &Wall) -> Topology {
     let mut next = topology.clone();
-    // A clone is recorded before its server becomes a member.
+
+    // Drop the records of servers that are not members, except clones: those are recorded before they become members.
     next.verification
         .retain(|name, record| of(topology, name).is_some() || record.clone.is_some());
+
     let source = if topology.writer().is_some() {
         head_variants(topology)
     } else {
@@ -58,75 +66,106 @@ pub fn recorded(topology: &Topology, results: &BTreeMap<&str, Compared<'_>>, at:
     }
 
     for (name, result) in results {
-        for name in [*name].into_iter().chain(topology.writer().map(String::as_str)) {
-            if let Some(record) = entry(&mut next, name, &source)
-                && result.is_complete
-            {
-                record.at = Some(at.clone());
-                record.may_have_unlogged_writes = false;
-            }
+        // `entry` gives the primary a record even after a partial comparison.
+        let primary = topology.writer().and_then(|primary| entry(&mut next, primary, &source));
+        if let Some(primary) = primary
+            && result.is_complete
+        {
+            mark_verified(primary, at);
         }
 
-        let Some(record) = entry(&mut next, name, &source) else {
-            continue;
-        };
-        record
-            .accepted
-            .retain(|object| !result.covers(object) && !result.differences.contains_key(object));
-        record.accepted.extend(result.accepted.iter().cloned());
-        record.variants.retain(|object, _| !result.covers(object));
-        record
-            .variants
-            .extend(source.clone().into_iter().filter(|(object, _)| result.covers(object)));
-        add(record, &source, result.differences.clone());
-        keep_agreements(record, name, topology, results, &source);
+        if let Some(record) = entry(&mut next, name, &source) {
+            if result.is_complete {
+                mark_verified(record, at);
+            }
+            apply_result(record, result, &source);
+            keep_agreements(record, name, topology, results, &source);
+        }
     }
 
-    // What was accepted for the primary as a replica now shows on the other members.
+    // A difference that was accepted on the primary while it was a replica now shows on the other members. It stays
+    // accepted only if their results accept it too.
     if let Some(primary) = topology.writer().and_then(|name| next.verification.get_mut(name)) {
-        let is_rejected = |object: &String| {
-            results
-                .values()
-                .any(|result| result.differences.contains_key(object) && !result.accepted.contains(object))
-        };
-        primary.accepted.retain(|object| !is_rejected(object));
+        for result in results.values() {
+            primary
+                .accepted
+                .retain(|object| !result.has_unaccepted_difference(object));
+        }
     }
+
     forget_settled(&mut next, &source);
     next
 }
 
-/// Adds differences from `source` to those that a record already has.
-fn add(record: &mut Verification, source: &Variants, differences: BTreeMap<String, Deviation>) {
+/// Notes in a member's record that all its data was compared `at` that time.
+fn mark_verified(record: &mut Verification, at: &Wall) {
+    record.at = Some(at.clone());
+    record.may_have_unlogged_writes = false;
+}
+
+/// Replaces what a member's record says about the compared objects with the new `result`.
+fn apply_result(record: &mut Verification, result: &Compared<'_>, source: &Variants) {
+    record
+        .accepted
+        .retain(|object| !result.covers(object) && !result.differences.contains_key(object));
+    record.accepted.extend(result.accepted.iter().cloned());
+
+    // An object that was compared in full has the source's variant, unless a difference was found.
+    record.variants.retain(|object, _| !result.covers(object));
+    for (object, token) in source {
+        if result.covers(object) {
+            record.variants.insert(object.clone(), token.clone());
+        }
+    }
+    add_differences(record, source, result.differences.clone());
+}
+
+/// Adds differences from `source` to those that a record already has. Tables and definitions beyond [`MAX_OBJECTS`] are
+/// combined under [`OTHER_TABLES`] and [`OTHER_DEFINITIONS`].
+fn add_differences(record: &mut Verification, source: &Variants, differences: BTreeMap<String, Deviation>) {
     let mut overflow = BTreeMap::<&str, Deviation>::new();
     for (object, deviation) in differences {
         let is_definition = deviation.kind == Kind::Definition;
-        let is_alike = |token: &&String| (relation(Some(token), None) == Some(Kind::Definition)) == is_definition;
-        let has_space = record.variants.values().filter(is_alike).count() < MAX_OBJECTS;
-        if has_space || record.variants.contains_key(&object) || record.accepted.contains(&object) {
-            insert(&mut record.variants, source, &object, deviation);
+        let in_same_category = record
+            .variants
+            .values()
+            .filter(|token| is_definition_token(token) == is_definition);
+        let has_space = in_same_category.count() < MAX_OBJECTS;
+        let is_already_named = record.variants.contains_key(&object) || record.accepted.contains(&object);
+
+        if has_space || is_already_named {
+            insert_variant(&mut record.variants, source, &object, deviation);
         } else {
             let name = if is_definition { OTHER_DEFINITIONS } else { OTHER_TABLES };
             overflow
                 .entry(name)
-                .and_modify(|sum| *sum = sum.and(deviation))
+                .and_modify(|combined| *combined = combined.and(deviation))
                 .or_insert(deviation);
         }
     }
 
     for (name, deviation) in overflow {
-        insert(&mut record.variants, source, name, deviation);
+        insert_variant(&mut record.variants, source, name, deviation);
     }
 }
 
-fn insert(variants: &mut Variants, source: &Variants, object: &str, mut deviation: Deviation) {
-    // What was not compared again may still differ as it did.
+/// Returns whether `token` is a variant of a definition, rather than of rows.
+fn is_definition_token(token: &String) -> bool {
+    relation(Some(token), None) == Some(Kind::Definition)
+}
+
+/// Gives `object` a new token, which says that it differs from the source's variant by `deviation`.
+fn insert_variant(variants: &mut Variants, source: &Variants, object: &str, mut deviation: Deviation) {
+    // The part of the object that was not compared again may still differ as it did before.
     if let Some(earlier) = relation(variants.get(object), source.get(object)) {
         deviation.kind = deviation.kind.and(earlier);
     }
     variants.insert(object.to_owned(), deviation.token(source.get(object)));
 }
 
-/// Lets a member that still differs as `before` keep agreeing with the members that this run has not looked at.
+/// Restores a member's old token for each object in which it differs as it did `before`, if it shared that token with a
+/// member that was not compared this time. Each comparison creates new tokens, so the two would otherwise seem to
+/// disagree.
 fn keep_agreements(
     record: &mut Verification,
     name: &str,
@@ -135,27 +174,34 @@ fn keep_agreements(
     source: &Variants,
 ) {
     let Some(earlier) = of(before, name) else { return };
+
     for (object, deviation) in &results[name].differences {
-        let old = earlier.variants.get(object);
+        let old_token = earlier.variants.get(object);
+        let differs_as_before = relation(old_token, source.get(object)) == Some(deviation.kind);
         let is_shared = before.members.keys().filter(|other| *other != name).any(|other| {
-            let is_unseen = results.get(other.as_str()).is_none_or(|result| !result.covers(object));
-            is_unseen && of(before, other).is_some_and(|theirs| theirs.variants.get(object) == old)
+            let was_compared = results.get(other.as_str()).is_some_and(|result| result.covers(object));
+            let had_same_token = of(before, other).is_some_and(|theirs| theirs.variants.get(object) == old_token);
+            !was_compared && had_same_token
         });
-        if is_shared && relation(old, source.get(object)) == Some(deviation.kind) {
-            record.variants.remove(object);
-            record.variants.extend(old.map(|token| (object.clone(), token.clone())));
+        if !differs_as_before || !is_shared {
+            continue;
         }
+
+        match old_token {
+            Some(token) => record.variants.insert(object.clone(), token.clone()),
+            None => record.variants.remove(object),
+        };
     }
 }
 
-/// An object is no longer in question once all members agree on it.
+/// Removes from all records each object in which every one of them has the source's variant.
 fn forget_settled(topology: &mut Topology, source: &Variants) {
     for (object, token) in source {
-        if topology
+        let all_agree = topology
             .verification
             .values()
-            .all(|record| record.variants.get(object) == Some(token))
-        {
+            .all(|record| record.variants.get(object) == Some(token));
+        if all_agree {
             for record in topology.verification.values_mut() {
                 record.variants.remove(object);
                 record.accepted.remove(object);
@@ -170,7 +216,9 @@ pub(crate) struct CompletedClone<'a> {
     pub name: &'a str,
     /// Its new UUID.
     pub server_uuid: &'a str,
+    /// The donor's member name, or its address if it is not a member.
     pub donor: &'a str,
+    /// When the clone started.
     pub began: Wall,
     /// The tables, each `schema.name`, that have rows on the primary and that the clone has left empty.
     pub omitted: &'a [String],
@@ -178,13 +226,9 @@ pub(crate) struct CompletedClone<'a> {
 
 /// Returns `topology` with the result of a clone, or `None` if it has that already.
 pub(crate) fn cloned(topology: &Topology, clone: &CompletedClone<'_>) -> Option<Topology> {
-    let current = topology
-        .verification
-        .get(clone.name)
-        .filter(|record| record.server_uuid == clone.server_uuid);
-    if current
-        .and_then(|record| record.clone.as_ref())
-        .is_some_and(|known| known.began == clone.began)
+    if let Some(record) = topology.verification.get(clone.name)
+        && record.server_uuid == clone.server_uuid
+        && record.clone.as_ref().is_some_and(|known| known.began == clone.began)
     {
         return None;
     }
@@ -195,20 +239,31 @@ pub(crate) fn cloned(topology: &Topology, clone: &CompletedClone<'_>) -> Option<
     if is_from_primary {
         unverified::make_primary_the_reference(&mut next);
     }
-    // A difference shows only between two records.
-    if let Some(primary) = topology.writer().and_then(|name| entry(&mut next, name, &source))
+
+    // `entry` gives the primary a record whoever the donor is, because a difference shows only between two records.
+    let primary = topology.writer().and_then(|name| entry(&mut next, name, &source));
+    if let Some(primary) = primary
         && is_from_primary
     {
         primary.copied_at = Some(clone.began.clone());
         primary.may_have_unlogged_writes = false;
     }
 
-    // A copy has its original's faults.
-    let unknown = Verification {
-        server_uuid: clone.donor.to_owned(),
-        ..Verification::default()
+    let donor = match entry(&mut next, clone.donor, &source) {
+        Some(record) => record.clone(),
+        // The donor is not a member, so nothing is known about its data.
+        None => Verification {
+            server_uuid: clone.donor.to_owned(),
+            ..Verification::default()
+        },
     };
-    let donor = entry(&mut next, clone.donor, &source).map_or(unknown, |record| record.clone());
+    let record = recipient_record(clone, donor, &source);
+    next.verification.insert(clone.name.to_owned(), record);
+    Some(next)
+}
+
+/// Returns the record of a clone's recipient. It has the donor's differences, and lacks the rows of the omitted tables.
+fn recipient_record(clone: &CompletedClone<'_>, donor: Verification, source: &Variants) -> Verification {
     let mut record = Verification {
         server_uuid: clone.server_uuid.to_owned(),
         at: None,
@@ -220,21 +275,21 @@ pub(crate) fn cloned(topology: &Topology, clone: &CompletedClone<'_>) -> Option<
         ..donor
     };
 
-    // The time tells this clone's variants from any others.
-    let digits = clone.began.0.bytes().filter(u8::is_ascii_digit);
-    let id = digits.fold(0_u64, |id, digit| {
-        id.wrapping_mul(10).wrapping_add(u64::from(digit - b'0'))
-    });
-    let empty = Deviation {
+    let left_empty = Deviation {
         kind: Kind::MissingRows,
-        id,
+        // The start time distinguishes this clone's variants from any others.
+        id: timestamp_as_id(&clone.began),
     };
-    add(
-        &mut record,
-        &source,
-        clone.omitted.iter().map(|table| (table.clone(), empty)).collect(),
-    );
+    let differences = clone.omitted.iter().map(|table| (table.clone(), left_empty)).collect();
+    add_differences(&mut record, source, differences);
+    record
+}
 
-    next.verification.insert(clone.name.to_owned(), record);
-    Some(next)
+/// Reads the digits of a timestamp as one decimal number.
+fn timestamp_as_id(time: &Wall) -> u64 {
+    let mut id = 0_u64;
+    for digit in time.0.bytes().filter(u8::is_ascii_digit) {
+        id = id.wrapping_mul(10).wrapping_add(u64::from(digit - b'0'));
+    }
+    id
 }

@@ -15,77 +15,93 @@ pub(super) fn known_at(record: &Verification) -> Option<&Wall> {
     record.at.as_ref().max(record.copied_at.as_ref())
 }
 
-fn is_known(topology: &Topology, name: &str) -> bool {
+/// Returns whether a member has a complete comparison or a clone on record that no suspicion has invalidated.
+fn is_verified(topology: &Topology, name: &str) -> bool {
     of(topology, name).and_then(known_at).is_some()
 }
 
-/// Returns why a member may not have the data of the primary, or of a standby's source.
+/// Returns why a member may not have the data of the primary, or of a standby's source. `None` if there is no
+/// suspicion, or if the member has been verified since.
 pub fn reason<'a>(topology: &'a Topology, name: &str) -> Option<&'a Unverified> {
-    let (why, is_verified) = match topology.standby() {
-        Some(link) => (&link.unverified, is_known(topology, name)),
-        None => {
-            let primary = head(topology)?;
-            (
-                &topology.unverified,
-                name == primary || (is_known(topology, name) && is_known(topology, primary)),
-            )
+    if let Some(link) = topology.standby() {
+        if is_verified(topology, name) {
+            return None;
         }
-    };
-    if is_verified { None } else { why.as_ref() }
-}
+        return link.unverified.as_ref();
+    }
 
-/// Describes the unverified replicas of a cluster that is not a standby.
-pub fn finding(snapshot: &ClusterSnapshot) -> Option<Message> {
-    let topology = snapshot
-        .topology
-        .record()
-        .filter(|topology| topology.standby().is_none())?;
-    let can_be_compared = |name: &&str| {
-        let server = snapshot
-            .agents
-            .get(*name)
-            .and_then(|agent| agent.record.server.as_ref());
-        let is_delayed = server
-            .iter()
-            .flat_map(|it| &it.ineligible)
-            .any(|it| it.kind == IneligibleKind::SourceDelay);
-        !is_delayed && !topology.is_detached(name)
-    };
-    let members = topology.members.keys().map(String::as_str).filter(can_be_compared);
-    let names: Vec<&str> = members.filter(|name| reason(topology, name).is_some()).collect();
-
-    let why = reason(topology, names.first()?)?;
-    let problem = format!("the data on {} is unverified, because {why}", names.join(", "));
-    Some(Message::new(problem).with_hint("run 'mysql-ha-agent verify' once that session has ended"))
-}
-
-/// Returns why the logs may lack writes since `time`. A comparison or a clone from before then shows that they do not,
-/// because a later suspicion would have voided it.
-pub fn unlogged_since<'a>(topology: &'a Topology, time: Option<&Wall>) -> Option<&'a Unverified> {
-    let mut known = topology
-        .verification
-        .values()
-        .flat_map(|record| record.at.iter().chain(&record.copied_at));
-    if known.any(|at| Some(at) <= time) {
+    let primary = head(topology)?;
+    let are_both_verified = is_verified(topology, name) && is_verified(topology, primary);
+    if name == primary || are_both_verified {
         return None;
     }
     topology.unverified.as_ref()
 }
 
-/// Records a suspicion. It voids what was known before `since`, or everything without one.
+/// Describes the unverified replicas of a cluster that is not a standby.
+pub fn finding(snapshot: &ClusterSnapshot) -> Option<Message> {
+    let topology = snapshot.topology.record()?;
+    if topology.standby().is_some() {
+        return None;
+    }
+
+    let mut names = Vec::new();
+    for name in topology.members.keys() {
+        let can_be_compared = !is_delayed(snapshot, name) && !topology.is_detached(name);
+        if can_be_compared && reason(topology, name).is_some() {
+            names.push(name.as_str());
+        }
+    }
+
+    // The reason is the same for all of them.
+    let first = names.first()?;
+    let why = reason(topology, first)?;
+    let problem = format!("the data on {} is unverified, because {why}", names.join(", "));
+    Some(Message::new(problem).with_hint("run 'mysql-ha-agent verify' once that session has ended"))
+}
+
+/// Returns whether a member reports that it replicates with a `SOURCE_DELAY`.
+fn is_delayed(snapshot: &ClusterSnapshot, name: &str) -> bool {
+    let Some(server) = snapshot.agents.get(name).and_then(|agent| agent.record.server.as_ref()) else {
+        return false;
+    };
+    server
+        .ineligible
+        .iter()
+        .any(|problem| problem.kind == IneligibleKind::SourceDelay)
+}
+
+/// Returns why the binary logs may lack writes made since `time`, or at any time if that is `None`. A comparison or a
+/// clone from before `time` shows that they do not, because a later suspicion would have invalidated it.
+pub fn unlogged_since<'a>(topology: &'a Topology, time: Option<&Wall>) -> Option<&'a Unverified> {
+    let mut verification_times = topology
+        .verification
+        .values()
+        .flat_map(|record| record.at.iter().chain(&record.copied_at));
+    if let Some(time) = time
+        && verification_times.any(|verified_at| verified_at <= time)
+    {
+        return None;
+    }
+    topology.unverified.as_ref()
+}
+
+/// Records why the members' data may differ. That invalidates the comparisons and clones from before `since`, or all of
+/// them if it is `None`.
 pub(crate) fn suspect(topology: &mut Topology, why: Unverified, since: Option<&Wall>) {
     match topology.link.as_mut().filter(|link| link.standby) {
         Some(link) => link.unverified = Some(why),
         None => topology.unverified = Some(why),
     }
-    void(topology, since);
+    forget_verifications(topology, since);
 }
 
-fn void(topology: &mut Topology, since: Option<&Wall>) {
+/// Forgets the comparisons and clones from before `cutoff`, or all of them if it is `None`.
+fn forget_verifications(topology: &mut Topology, cutoff: Option<&Wall>) {
+    let is_outdated = |time: &Wall| cutoff.is_none_or(|cutoff| time < cutoff);
     for record in topology.verification.values_mut() {
-        for time in [&mut record.at, &mut record.copied_at] {
-            time.take_if(|time| since.is_none_or(|since| *time < *since));
-        }
+        record.at.take_if(|time| is_outdated(time));
+        record.copied_at.take_if(|time| is_outdated(time));
     }
 }
 
@@ -95,12 +111,15 @@ pub(crate) fn after_unlogged_write(topology: &Topology, name: &str, at: &Wall) -
     let mut next = topology.clone();
     let member = name.to_owned();
     suspect(&mut next, Unverified::UnloggedWrites { member }, Some(at));
-    if !is_known(&next, name) {
+    if !is_verified(&next, name) {
         mark_unreplicated(&mut next, name);
     }
 
     // A former primary and its successor must not keep replacing each other's reason.
-    (topology.unverified.is_none() || next.verification != topology.verification).then_some(next)
+    if topology.unverified.is_some() && next.verification == topology.verification {
+        return None;
+    }
+    Some(next)
 }
 
 /// Records that a member may have writes that no comparison of GTIDs can find.
@@ -113,22 +132,24 @@ pub(crate) fn mark_unreplicated(topology: &mut Topology, name: &str) {
 /// Returns whether a member may have writes of a former primary that the present one never received.
 pub(crate) fn may_be_ahead(topology: &Topology, name: &str) -> bool {
     let is_marked = of(topology, name).is_some_and(|record| record.may_have_unlogged_writes);
-    is_marked || (has_unverified_primary(topology) && is_known(topology, name))
+    is_marked || (has_unverified_primary(topology) && is_verified(topology, name))
 }
 
 fn has_unverified_primary(topology: &Topology) -> bool {
-    topology.unverified.is_some() && topology.writer().is_some_and(|primary| !is_known(topology, primary))
+    topology.unverified.is_some() && topology.writer().is_some_and(|primary| !is_verified(topology, primary))
 }
 
-/// Prepares to record a comparison with the primary, or a clone of it. If an unverified member has been promoted, what
-/// is known of the others refers to its predecessor.
+/// Prepares to record a comparison with the primary, or a clone of it. If an unverified member has been promoted, the
+/// others were verified against its predecessor. They then become unverified, and may have writes that it lacks.
 pub(super) fn make_primary_the_reference(topology: &mut Topology) {
     if !has_unverified_primary(topology) {
         return;
     }
 
     for record in topology.verification.values_mut() {
-        record.may_have_unlogged_writes |= known_at(record).is_some();
+        if known_at(record).is_some() {
+            record.may_have_unlogged_writes = true;
+        }
     }
-    void(topology, None);
+    forget_verifications(topology, None);
 }

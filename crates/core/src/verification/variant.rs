@@ -41,8 +41,9 @@ impl Kind {
 /// How a member differs from the source of a comparison in one object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Deviation {
+    /// How the member's version differs from the source's.
     pub kind: Kind,
-    /// New in each comparison, and the same on members that differ in the same way.
+    /// Identifies the difference. It is new in each comparison, and the same on members that differ in the same way.
     pub id: u64,
 }
 
@@ -67,10 +68,12 @@ struct Variant<'a> {
     id: &'a str,
     /// How it differs from `base`.
     kind: Kind,
+    /// The id of the variant with which it was compared. `None` for the original variant.
     base: Option<&'a str>,
 }
 
 impl<'a> Variant<'a> {
+    /// Parses the result of [`Deviation::token`]. A missing or unknown kind counts as [`Kind::ChangedRows`].
     fn parse(token: Option<&'a String>) -> Self {
         let mut parts = token.map_or("", String::as_str).split(':');
         let id = parts.next().unwrap_or_default();
@@ -94,16 +97,25 @@ pub(super) fn relation(one: Option<&String>, other: Option<&String>) -> Option<K
 
     let one = Variant::parse(one);
     let other = Variant::parse(other);
-    Some(if one.base == Some(other.id) {
-        one.kind
-    } else if other.base == Some(one.id) {
-        other.kind.reversed()
-    } else if one.base == other.base {
-        one.kind.and(other.kind.reversed())
-    } else if one.kind == Kind::Definition || other.kind == Kind::Definition {
-        // A definition is never recorded under the same name as rows.
-        Kind::Definition
-    } else {
-        Kind::ChangedRows
-    })
+
+    // One of them was compared directly with the other.
+    if one.base == Some(other.id) {
+        return Some(one.kind);
+    }
+    if other.base == Some(one.id) {
+        return Some(other.kind.reversed());
+    }
+
+    // Both were compared with the same third variant.
+    if one.base == other.base {
+        return Some(one.kind.and(other.kind.reversed()));
+    }
+
+    // A definition is never recorded under the same name as rows.
+    if one.kind == Kind::Definition || other.kind == Kind::Definition {
+        return Some(Kind::Definition);
+    }
+
+    // Nothing relates the two, so each may have rows that the other lacks.
+    Some(Kind::ChangedRows)
 }
