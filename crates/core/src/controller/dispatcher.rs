@@ -28,9 +28,10 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 /// Read this before building the view. An executor updates the view before it becomes idle, so an idle executor never
 /// gets an action that was decided without its last result.
 #[derive(Debug, Clone, Copy, Default)]
-#[allow(missing_docs)]
 pub struct Busy {
+    /// A [`Command::Mysql`] has yet to finish.
     pub mysql: bool,
+    /// A [`Command::Write`] has yet to finish.
     pub zookeeper: bool,
 }
 
@@ -50,22 +51,29 @@ pub enum Prerequisite {
 
 /// Work for an executor. [`Action`] describes each kind.
 #[derive(Debug, Clone, PartialEq)]
-#[allow(missing_docs)]
 pub enum Command {
+    /// Fence the local server. [`IfBlocked`] says what to do if it does not become read-only.
     Fence(Reason, IfBlocked),
     /// Start an [`super::execution::Execution`]. The MySQL executor is idle.
     Mysql {
+        /// Identifies this execution in its result.
         id: ActionId,
+        /// What to execute.
         action: MysqlAction,
+        /// What must be persisted before the action runs, if anything.
         after: Option<Prerequisite>,
     },
     /// Start a transaction. The ZooKeeper executor is idle.
     Write(Write),
     /// Queue an incident or history record, which nothing waits for.
     Archive(Write),
+    /// Record the result of the `rejoin` request, and remove the request from `state_dir`.
     FinishRejoin(RejoinResult),
+    /// Start mysqld's systemd unit.
     StartUnit,
+    /// Run a hook and record its result.
     RunHook(AwaitedHook),
+    /// Exit with code 5 and this message, without changing anything.
     Exit(Message),
 }
 
@@ -89,13 +97,23 @@ pub struct Step {
     pub next_in: Duration,
 }
 
-/// Owns the controller.
+/// The actions of a decision that the executors can start now.
+#[derive(Default)]
+struct Assignment {
+    commands: Vec<Command>,
+    /// Whether a ZooKeeper write was dropped.
+    write_deferred: bool,
+}
+
+/// Owns the controller, and turns each of its decisions into a [`Step`].
 #[derive(Debug, Default)]
 pub struct Dispatcher {
     controller: Controller,
     /// The state that has been submitted for writing.
     persisted: DurableState,
+    /// The previous process's lease, until this one has held its own.
     inherited: Option<LocalLease>,
+    /// The decision of the previous step.
     last: Option<Decision>,
 }
 
@@ -134,29 +152,53 @@ impl Dispatcher {
     ///
     /// # Panics
     /// If the decision violates a safety invariant.
-    pub fn step(&mut self, view: &View, mut busy: Busy, now: Moment) -> Step {
+    pub fn step(&mut self, view: &View, busy: Busy, now: Moment) -> Step {
+        let ctx = Context { view, now };
         let decision = self.controller.step(view, now);
-        let (mut commands, mut write_deferred) = (Vec::new(), false);
-        for action in decision.outcome.actions.iter().cloned() {
-            let executor = action.executor();
-            commands.push(match action {
+        let assignment = self.assign_to_executors(&ctx, &decision.outcome.actions, busy);
+
+        let previous_decision = self.last.replace(decision.clone());
+        let previous_state = std::mem::replace(&mut self.persisted, self.controller.persisted());
+
+        // `observe` mode must persist nothing that a later run in another mode would rely on.
+        let may_persist = view.config.mode != Mode::Observe;
+        let must_write_state = may_persist && self.persisted != previous_state;
+        let managed = if may_persist { managed_uuid(&ctx) } else { None };
+
+        Step {
+            persist: must_write_state.then(|| self.persisted.clone()),
+            managed,
+            commands: assignment.commands,
+            write_deferred: assignment.write_deferred,
+            renew: decision.needs_renewal(previous_decision.as_ref(), view.lease.as_ref()),
+            next_in: time_until_next_step(&ctx, &decision),
+            decision,
+        }
+    }
+
+    /// Turns actions into commands. Drops each action whose executor is busy, or is taken by an earlier action.
+    fn assign_to_executors(&self, ctx: &Context<'_>, actions: &[Action], mut busy: Busy) -> Assignment {
+        let mut assignment = Assignment::default();
+
+        for action in actions {
+            let needs_executor = action.executor().is_some();
+            let command = match action.clone() {
                 Action::Fence(reason) => {
-                    let ctx = Context { view, now };
-                    let may_still_commit = self.controller.local.may_still_commit(&ctx);
-                    Command::Fence(reason, containment::if_blocked(&ctx, may_still_commit, reason))
+                    let may_still_commit = self.controller.local.may_still_commit(ctx);
+                    Command::Fence(reason, containment::if_blocked(ctx, may_still_commit, reason))
                 }
                 Action::Mysql(_) if busy.mysql => continue,
                 Action::Mysql(action) => {
                     busy.mysql = true;
                     Command::Mysql {
-                        id: ActionId(now),
+                        id: ActionId(ctx.now),
                         after: prerequisite(&action),
                         action,
                     }
                 }
-                Action::Write(write) if executor.is_none() => Command::Archive(write),
+                Action::Write(write) if !needs_executor => Command::Archive(write),
                 Action::Write(_) if busy.zookeeper => {
-                    write_deferred = true;
+                    assignment.write_deferred = true;
                     continue;
                 }
                 Action::Write(write) => {
@@ -167,29 +209,30 @@ impl Dispatcher {
                 Action::StartUnit => Command::StartUnit,
                 Action::RunHook(hook) => Command::RunHook(hook),
                 Action::Refuse(why) => Command::Exit(why),
-            });
+            };
+            assignment.commands.push(command);
         }
-        let last = self.last.replace(decision.clone());
-        let interval = if decision.outcome.urgent {
-            BUSY_INTERVAL
-        } else {
-            IDLE_INTERVAL
-        };
-        // `observe` mode must persist nothing that a later run in another mode would rely on.
-        let persists = view.config.mode != Mode::Observe;
-        let before = std::mem::replace(&mut self.persisted, self.controller.persisted());
-        Step {
-            persist: (persists && self.persisted != before).then(|| self.persisted.clone()),
-            managed: managed_uuid(&Context { view, now }).filter(|_| persists),
-            commands,
-            write_deferred,
-            renew: decision.needs_renewal(last.as_ref(), view.lease.as_ref()),
-            next_in: takeover::overdue_in(&Context { view, now }).map_or(interval, |left| left.min(interval)),
-            decision,
-        }
+
+        assignment
     }
 }
 
+/// Returns how long the control loop may wait for an event.
+fn time_until_next_step(ctx: &Context<'_>, decision: &Decision) -> Duration {
+    let interval = if decision.outcome.urgent {
+        BUSY_INTERVAL
+    } else {
+        IDLE_INTERVAL
+    };
+
+    // A fast takeover begins as soon as the primary's renewal is overdue.
+    match takeover::overdue_in(ctx) {
+        Some(overdue_in) => overdue_in.min(interval),
+        None => interval,
+    }
+}
+
+/// Returns the state that must be durable before `action` runs, if any.
 fn prerequisite(action: &MysqlAction) -> Option<Prerequisite> {
     match action {
         MysqlAction::EnableWrites { .. } => Some(Prerequisite::WritableIncarnation),
@@ -201,11 +244,17 @@ fn prerequisite(action: &MysqlAction) -> Option<Prerequisite> {
 
 /// Returns the server's UUID once it is a member, or has replaced one. A rebuilt server needs a new marker.
 fn managed_uuid(ctx: &Context<'_>) -> Option<String> {
-    let facts = ctx
-        .facts()
-        .filter(|_| ctx.member().is_some() || replaced::is_local(ctx))?;
+    let facts = ctx.facts()?;
+    if ctx.member().is_none() && !replaced::is_local(ctx) {
+        return None;
+    }
+
     // The guard fences a marked, writable server that has no lease in the file. During adoption, the `topology` watch
     // fires before the reply that grants the lease.
-    let guarded = facts.super_read_only || ctx.view.lease.as_ref().is_some_and(|lease| lease.writes_enabled);
-    guarded.then(|| facts.server_uuid.clone())
+    let lease_allows_writes = ctx.view.lease.as_ref().is_some_and(|lease| lease.writes_enabled);
+    if !facts.super_read_only && !lease_allows_writes {
+        return None;
+    }
+
+    Some(facts.server_uuid.clone())
 }

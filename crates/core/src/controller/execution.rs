@@ -39,6 +39,7 @@ impl Execution {
     pub fn start(server: &mut Server, id: ActionId, action: MysqlAction, now: Moment) -> Self {
         let earlier_enabling_writes = server.actions.enabling_writes_until;
         server.actions.running = Some(action.kind());
+
         match action {
             // A member that is being readmitted must never count as evicted.
             MysqlAction::Evict { .. } | MysqlAction::Readmit { .. } => server.actions.accounts = None,
@@ -52,9 +53,10 @@ impl Execution {
             // The statement can take effect after a timeout or an agent crash.
             MysqlAction::DisableWrites { .. } => server.fence.begin(None, now),
             MysqlAction::RelaxFlushing { ref boot_id } => server.relaxed_in = Some(boot_id.clone()),
-            _ if action.enables() => server.actions.enabling = Enabling::UnderWay,
+            _ if action.enables_acks() => server.actions.enabling = Enabling::UnderWay,
             _ => {}
         }
+
         let has_new_secrets = server.is_switching_secrets();
         Self {
             id,
@@ -79,13 +81,19 @@ impl Execution {
         match (&self.action, result) {
             (MysqlAction::DisableWrites { .. }, ActionResult::WritesDisabled { executed }) => {
                 if let Some((facts, at)) = &mut server.facts {
-                    (facts.read_only, facts.super_read_only, facts.executed, *at) = (true, true, executed.clone(), now);
+                    facts.read_only = true;
+                    facts.super_read_only = true;
+                    facts.executed = executed.clone();
+                    *at = now;
                 }
                 server.fence.complete_for_switchover();
             }
             (MysqlAction::EnableWrites { .. }, ActionResult::Done) => {
                 if let Some((facts, at)) = &mut server.facts {
-                    (facts.read_only, facts.super_read_only, facts.offline_mode, *at) = (false, false, false, now);
+                    facts.read_only = false;
+                    facts.super_read_only = false;
+                    facts.offline_mode = false;
+                    *at = now;
                 }
                 server.fence.lift(self.started);
             }
@@ -105,17 +113,19 @@ impl Execution {
         if server.actions.enabling == Enabling::UnderWay {
             server.actions.enabling = Enabling::Returned(read.sent);
         }
-        let replicates =
-            matches!(kind, MysqlKind::Replicate | MysqlKind::FollowSource) && result == Ok(ActionResult::Done);
+
+        let changes_source = matches!(kind, MysqlKind::Replicate | MysqlKind::FollowSource);
+        let became_replica = changes_source && result == Ok(ActionResult::Done);
         match result {
             Ok(result) => self.record_success(server, result, now),
             Err(error) => self.record_failure(server, error, now),
         }
+
         let Some(facts) = read.facts else { return };
         // Lift the fence together with the reading that shows the new source. A step in between would see an unfenced
         // former primary without a source, and fence it. Keep the fence after `ReplicateFromTarget`: an undone
         // switchover or an election needs what `DisableWrites` recorded.
-        if replicates {
+        if became_replica {
             server.fence.lift(self.started);
         }
         server.take_reading(facts, read.sent, read.fence_report.as_ref(), now);
@@ -130,83 +140,88 @@ impl Execution {
                 server.actions.enabling_writes_until = self.earlier_enabling_writes;
             }
         }
+
         let failure = Failure {
             kind,
             why: error.why,
             at: now,
             touched: error.touched,
         };
-        server.actions.record(
-            kind,
-            Returned {
-                id: self.id,
-                result: Err(failure),
-            },
-        );
+        let returned = Returned {
+            id: self.id,
+            result: Err(failure),
+        };
+        server.actions.record(kind, returned);
     }
 
+    /// Records that the action returned without an error, and what it found or changed.
     fn record_success(&self, server: &mut Server, result: ActionResult, now: Moment) {
-        let Self {
-            id, action, started, ..
-        } = self;
-        let actions = &mut server.actions;
-        actions.record(
-            action.kind(),
-            Returned {
-                id: *id,
-                result: Ok(now),
-            },
-        );
-        let account_change = || {
-            Some(AccountChange {
-                action: action.clone(),
-                begun: *started,
-                ended: now,
-            })
+        let returned = Returned {
+            id: self.id,
+            result: Ok(now),
         };
-        match (action, result) {
-            (_, ActionResult::Diverged { extra }) => server.errant = extra.subtract(&server.no_ops),
-            (_, ActionResult::Locked { members }) => {
-                actions.locked = Some(LockedFor {
+        server.actions.record(self.action.kind(), returned);
+
+        match result {
+            ActionResult::Diverged { extra } => server.errant = extra.subtract(&server.no_ops),
+            ActionResult::Locked { members } => {
+                server.actions.locked = Some(LockedFor {
                     members,
-                    begun: *started,
-                })
+                    begun: self.started,
+                });
             }
-            // A writable server's data is authoritative. GTIDs found errant against an earlier, unfinished promotion
-            // would otherwise exclude it from the next election.
-            (MysqlAction::EnableWrites { .. }, _) => {
-                (actions.writes_enabled_at, actions.enabling_writes_until, server.errant) =
-                    (Some(now), None, GtidSet::new());
-            }
-            (
-                MysqlAction::Replicate { .. }
-                | MysqlAction::ReplicateFromTarget { .. }
-                | MysqlAction::FollowSource { .. },
-                _,
-            ) => {
+            _ => self.record_effects(server, &result, now),
+        }
+    }
+
+    /// Records the effects of a successful action that later decisions depend on.
+    fn record_effects(&self, server: &mut Server, result: &ActionResult, now: Moment) {
+        match &self.action {
+            MysqlAction::EnableWrites { .. } => {
+                server.actions.writes_enabled_at = Some(now);
+                server.actions.enabling_writes_until = None;
+
+                // A writable server's data is authoritative. GTIDs found errant against an earlier, unfinished
+                // promotion would otherwise exclude it from the next election.
                 server.errant = GtidSet::new();
-                let has_reconnected = self.has_new_secrets && server.is_switching_secrets();
-                if let Some(rotation) = server.rotation.as_mut().filter(|_| has_reconnected) {
+            }
+            MysqlAction::Replicate { .. }
+            | MysqlAction::ReplicateFromTarget { .. }
+            | MysqlAction::FollowSource { .. } => {
+                server.errant = GtidSet::new();
+
+                let applied_new_secrets = self.has_new_secrets && server.is_switching_secrets();
+                if applied_new_secrets && let Some(rotation) = &mut server.rotation {
                     rotation.stage = Stage::Reconnected;
                 }
             }
-            (MysqlAction::Drain { announced, .. }, ActionResult::Done) => actions.drained = Some(*announced),
-            (MysqlAction::RestoreFlushing, _) => server.relaxed_in = None,
-            (MysqlAction::Evict { .. }, _) => actions.accounts = account_change(),
-            (MysqlAction::Readmit { member }, _) => {
-                actions.accounts = account_change();
-                if let Some(locked) = &mut actions.locked {
+            MysqlAction::Drain { announced, .. } if *result == ActionResult::Done => {
+                server.actions.drained = Some(*announced);
+            }
+            MysqlAction::RestoreFlushing => server.relaxed_in = None,
+            MysqlAction::Evict { .. } => server.actions.accounts = Some(self.account_change(now)),
+            MysqlAction::Readmit { member } => {
+                server.actions.accounts = Some(self.account_change(now));
+                if let Some(locked) = &mut server.actions.locked {
                     locked.members.remove(member);
                 }
             }
-            (MysqlAction::FenceRemote { server_uuid, .. }, _) => {
-                actions.fenced_remote = Some((server_uuid.clone(), *started));
+            MysqlAction::FenceRemote { server_uuid, .. } => {
+                server.actions.fenced_remote = Some((server_uuid.clone(), self.started));
             }
-            (MysqlAction::ReconcileHeartbeats { set, .. }, _) => {
+            MysqlAction::ReconcileHeartbeats { set, .. } => {
                 server.errant = server.errant.subtract(set);
                 server.given = server.given.union(set);
             }
             _ => {}
+        }
+    }
+
+    fn account_change(&self, ended: Moment) -> AccountChange {
+        AccountChange {
+            action: self.action.clone(),
+            begun: self.started,
+            ended,
         }
     }
 }

@@ -92,18 +92,21 @@ impl State {
         enter!(self, Promoting, Promotion::new(ctx, term, self.candidate()))
     }
 
+    /// Enters the primary role, unless it is the current one. An adoption or a promotion begins a new term.
     fn become_primary(&mut self, ctx: &Context<'_>) -> &mut Primary {
         let adopted = matches!(self, Self::Unadopted(unadopted) if unadopted.adopting.is_some());
         let promoted = matches!(self, Self::Promoting(promotion) if promotion.enabled_writes());
-        enter!(
-            self,
-            Primary,
-            if adopted || promoted {
-                Primary::new_term(promoted.then_some(ctx.now))
+
+        let initial_state = || {
+            if promoted {
+                Primary::new_term(Some(ctx.now))
+            } else if adopted {
+                Primary::new_term(None)
             } else {
                 Primary::default()
             }
-        )
+        };
+        enter!(self, Primary, initial_state())
     }
 
     fn become_rebuilding(&mut self) -> &mut Rebuilding {
@@ -155,56 +158,70 @@ impl Controller {
         if view.config.mode != Mode::Observe {
             return self.decide(&Context { view, now });
         }
-        let assumed = observe::simulated_view(&mut self.simulated, view, now);
-        observe::report_only(self.decide(&Context {
-            view: assumed.as_ref().unwrap_or(view),
-            now,
-        }))
+
+        let simulated_view = observe::simulated_view(&mut self.simulated, view, now);
+        let view = simulated_view.as_ref().unwrap_or(view);
+        let decision = self.decide(&Context { view, now });
+        observe::report_only(decision)
     }
 
+    /// Runs one step: updates the state from the observations, applies the rules, and checks the invariants.
     fn decide(&mut self, ctx: &Context<'_>) -> Decision {
         self.observe(ctx);
-        let ruling = self
-            .check_safety(ctx)
-            .or_else(|| self.dispatch(ctx))
-            .unwrap_or_else(|| {
-                // `master` and `topology` have different epochs, or a vacancy is not confirmed yet.
-                let text = "waiting to confirm which server is the primary";
-                Outcome::wait(Role::Replica, Reason::WaitingForPrimary, text)
-                    .urgent()
-                    .by(Rule::AwaitRoles)
-            });
+
+        let ruling = self.apply_rules(ctx);
         let decision = self.complete(ctx, ruling);
+
         assert_safe(ctx, &decision);
         decision
     }
 
+    /// Updates the state that follows from the observations alone, whichever rule applies.
     fn observe(&mut self, ctx: &Context<'_>) {
         self.local.observe(ctx);
-        if let (State::Replica(replica), None) = (&mut self.state, &ctx.view.server.rejoin) {
+
+        if let State::Replica(replica) = &mut self.state
+            && ctx.view.server.rejoin.is_none()
+        {
             replica.rejoining = None;
         }
     }
 
-    /// Applies the rules that come before any role's. The role does not change while one of them applies.
+    /// Returns the ruling of the first safety rule that applies, or else that of this agent's role.
+    fn apply_rules(&mut self, ctx: &Context<'_>) -> Ruling {
+        if let Some(ruling) = self.check_safety(ctx) {
+            return ruling;
+        }
+        if let Some(ruling) = self.dispatch(ctx) {
+            return ruling;
+        }
+
+        // `master` and `topology` have different epochs, or a vacancy is not confirmed yet.
+        let text = "waiting to confirm which server is the primary";
+        Outcome::wait(Role::Replica, Reason::WaitingForPrimary, text)
+            .urgent()
+            .by(Rule::AwaitRoles)
+    }
+
+    /// Returns the ruling of the first safety rule that applies, or `None` if the role may decide. The role does not
+    /// change while one of these rules applies.
     fn check_safety(&mut self, ctx: &Context<'_>) -> Option<Ruling> {
         let Self { state, local, .. } = self;
-        let adopting = if let State::Unadopted(unadopted) = state {
-            unadopted.adopting
-        } else {
-            None
+        let adopting = match state {
+            State::Unadopted(unadopted) => unadopted.adopting,
+            _ => None,
         };
+
         try_rule!(Rule::UnsupportedServer, safety::unsupported(ctx));
         try_rule!(Rule::DuplicateUuid, safety::duplicate_uuid(ctx));
         try_rule!(Rule::PrepareReplica, adoption::prepare_replica(ctx));
-        try_rule!(
-            Rule::WritableNonMember,
-            safety::unidentified(ctx).or_else(|| safety::writable_non_member(ctx))
-        );
+        try_rule!(Rule::WritableNonMember, safety::unidentified(ctx));
+        try_rule!(Rule::WritableNonMember, safety::writable_non_member(ctx));
         try_rule!(
             Rule::WritableWithoutLease,
             safety::writable_without_lease(ctx, local, adopting)
         );
+
         if !local.switchover.is_disabling_writes() {
             try_rule!(Rule::RaiseAckCount, unmanaged::raise_ack_count(ctx, &local.unmanaged));
         }
@@ -216,11 +233,10 @@ impl Controller {
                 probe::without_session(ctx, replica, local)
             );
         }
+
         try_rule!(Rule::AwaitZookeeper, safety::no_zookeeper(ctx, local));
-        try_rule!(
-            Rule::UnreadableRecord,
-            safety::unreadable_record(ctx).or_else(|| safety::overwritten_master(ctx))
-        );
+        try_rule!(Rule::UnreadableRecord, safety::unreadable_record(ctx));
+        try_rule!(Rule::UnreadableRecord, safety::overwritten_master(ctx));
         try_rule!(Rule::StrayMaster, safety::stray_master(ctx, local));
         None
     }
@@ -231,10 +247,12 @@ impl Controller {
         if ctx.topology().is_none() {
             return Some(state.become_unadopted().step(ctx, local));
         }
+
         try_rule!(Rule::RecordLink, sides::record(ctx));
         try_rule!(Rule::ResumeAfterFailsafe, resume::after_outage(ctx, local));
         try_rule!(Rule::ResumeAfterRestart, resume::after_restart(ctx));
         try_rule!(Rule::ResumeDuringPause, resume::during_pause(ctx));
+
         switchover::clear_if_finished(ctx, &mut local.switchover);
         if let Some(term) = ctx.term() {
             return Some(step_with_lease(ctx, state, local, term));
@@ -243,6 +261,7 @@ impl Controller {
             // The local lease is dropped before its release is sent.
             return switchover::hand_over(ctx, &mut local.switchover);
         }
+
         if let Some(record) = &ctx.view.server.clone_record {
             return Some(state.become_rebuilding().step(ctx, local, record));
         }
@@ -250,66 +269,73 @@ impl Controller {
         try_rule!(Rule::Seed, seed::step(ctx, &mut local.cloning));
         try_rule!(Rule::Detach, history::detach_self(ctx, &mut local.history));
         try_rule!(Rule::EndMaintenance, maintenance::end(ctx, Role::Replica));
+
         if let Some(cause) = vacancy::cause(ctx, &local.receiver) {
             return step_without_primary(ctx, state, local, cause);
         }
+
         let primary = ctx.other_primary()?;
-        try_rule!(
-            Rule::LeaveElection,
-            state.candidate().and_then(|election| state::stop_fetch(ctx, election))
-        );
+        if let Some(election) = state.candidate() {
+            try_rule!(Rule::LeaveElection, state::stop_fetch(ctx, election));
+        }
         replica::step(ctx, state.become_replica(), local, primary)
     }
 
     /// Adds what the agent publishes and records in every role.
     fn complete(&mut self, ctx: &Context<'_>, Ruling { rule, mut outcome }: Ruling) -> Decision {
-        // Hooks run alongside the other actions and do not delay them.
-        let hooks = [
-            pre_promote::due(ctx, self.state.candidate().and_then(Election::leading)).map(AwaitedHook::PrePromote),
-            self.local
-                .demotion_hooks
-                .due(ctx, self.local.switchover.demotion(ctx.now)),
-        ];
-        outcome.actions.extend(hooks.into_iter().flatten().map(Action::RunHook));
-        outcome
-            .actions
-            .extend(flushing::restore(ctx, &outcome).map(Action::Mysql));
+        self.add_due_hooks(ctx, &mut outcome);
+        if let Some(action) = flushing::restore(ctx, &outcome) {
+            outcome.actions.push(Action::Mysql(action));
+        }
         outcome.withhold_retries(ctx);
         failsafe::record_decision(ctx, &mut self.local.receiver, &outcome);
-        let lease = ctx.view.lease.as_ref();
-        let heartbeat_write = ctx.may_write() && ctx.writable() && !self.local.switchover.is_disabling_writes();
-        let lag = match standby::lag::applies(ctx) {
-            true => Lag::Sampled(self.local.source_samples.lag(ctx.now)),
-            false => Lag::ByHeartbeat(
-                ctx.primary_intervals()
-                    .heartbeat()
-                    .max(ctx.view.config.heartbeat_interval),
-            ),
-        };
-        let own_lag = || {
-            ctx.view
-                .server
-                .facts
-                .as_ref()
-                .and_then(|(facts, at)| lag.of(facts, ctx.now.since(*at)))
-        };
+
         // To clients and monitoring, the leader of a standby is a replica.
         if outcome.role == Role::Primary && ctx.standby().is_some() {
             outcome.role = Role::Replica;
         }
+
+        self.build_decision(ctx, rule, outcome)
+    }
+
+    /// Adds the hooks that must start now. They run alongside the other actions and do not delay them.
+    fn add_due_hooks(&mut self, ctx: &Context<'_>, outcome: &mut Outcome) {
+        let leading = self.state.candidate().and_then(Election::leading);
+        if let Some(attempt) = pre_promote::due(ctx, leading) {
+            outcome.actions.push(Action::RunHook(AwaitedHook::PrePromote(attempt)));
+        }
+
+        let demotion = self.local.switchover.demotion(ctx.now);
+        if let Some(hook) = self.local.demotion_hooks.due(ctx, demotion) {
+            outcome.actions.push(Action::RunHook(hook));
+        }
+    }
+
+    /// Combines the outcome with the state that the agent's other tasks need. Also advances a primary's flow control.
+    fn build_decision(&mut self, ctx: &Context<'_>, rule: Rule, outcome: Outcome) -> Decision {
+        let heartbeat_write = ctx.may_write() && ctx.writable() && !self.local.switchover.is_disabling_writes();
+        let commit_delay = match &mut self.state {
+            State::Primary(primary) => primary.flow_control.step(ctx, heartbeat_write),
+            _ => Duration::ZERO,
+        };
+        let suspects = match &self.state {
+            State::Replica(replica) => replica.checks.and_then(|checks| checks.suspects(ctx)),
+            _ => None,
+        };
+        let lag = self.lag_method(ctx);
+
+        // The lease keeper never clears `writes_enabled` during a lease, so a decision that predates the lease is
+        // harmless. An inherited lease must not count, or a new claim would record `writes_enabled` before the old
+        // lease expires.
+        let lease = ctx.view.lease.as_ref();
+        let has_enabled_writes = lease.is_some_and(|lease| lease.writes_enabled && !lease.inherited);
+
         Decision {
             rule,
             epoch: lease.map_or(0, |lease| lease.epoch),
             heartbeat_write,
-            commit_delay: match &mut self.state {
-                State::Primary(primary) => primary.flow_control.step(ctx, heartbeat_write),
-                _ => Duration::ZERO,
-            },
-            // The lease keeper never clears `writes_enabled` during a lease, so a decision that predates the lease is
-            // harmless. An inherited lease must not count, or a new claim would record `writes_enabled` before the old
-            // lease expires.
-            want_writes_enabled: outcome.enables_writes
-                || lease.is_some_and(|lease| lease.writes_enabled && !lease.inherited),
+            commit_delay,
+            want_writes_enabled: outcome.enables_writes || has_enabled_writes,
             may_acknowledge: acks::allowed(ctx),
             non_sync: non_sync::is_local(ctx),
             pause: self.local.pause.clone(),
@@ -330,15 +356,28 @@ impl Controller {
             leads_standby: ctx.standby().is_some() && ctx.term().is_some(),
             link: ctx
                 .link()
-                .and_then(|link| standby::report::of_holder(ctx, link, own_lag())),
+                .and_then(|link| standby::report::of_holder(ctx, link, current_lag(ctx, lag))),
             standby_grace: self.local.witness.grace_left(ctx),
-            suspects: match &self.state {
-                State::Replica(replica) => replica.checks.and_then(|checks| checks.suspects(ctx)),
-                _ => None,
-            },
+            suspects,
             outcome,
         }
     }
+
+    /// Returns how the local server's replication lag is measured.
+    fn lag_method(&self, ctx: &Context<'_>) -> Lag {
+        if standby::lag::applies(ctx) {
+            return Lag::Sampled(self.local.source_samples.lag(ctx.now));
+        }
+
+        let primary_interval = ctx.primary_intervals().heartbeat();
+        Lag::ByHeartbeat(primary_interval.max(ctx.view.config.heartbeat_interval))
+    }
+}
+
+/// Returns the local server's replication lag, or `None` if it is unknown.
+fn current_lag(ctx: &Context<'_>, method: Lag) -> Option<Duration> {
+    let (facts, read_at) = ctx.view.server.facts.as_ref()?;
+    method.of(facts, ctx.now.since(*read_at))
 }
 
 /// Runs the step of an agent that holds the lease.
@@ -347,6 +386,7 @@ fn step_with_lease(ctx: &Context<'_>, state: &mut State, local: &mut LocalState,
         let ruling = state.become_promoting(ctx, term).step(ctx, local, term);
         return primary::beside_promotion(ctx, local, term, ruling);
     }
+
     let history = match state {
         State::Promoting(promotion) => promotion::record_history(ctx, promotion, term.topology),
         _ => None,
@@ -362,65 +402,86 @@ fn step_without_primary(ctx: &Context<'_>, state: &mut State, local: &mut LocalS
         state.become_replica();
         return Some(outcome.by(Rule::Paused));
     }
+
     try_rule!(Rule::AwaitRestore, restore::await_new_data(ctx));
     try_rule!(Rule::AwaitRenewal, vacancy::await_renewal(ctx, &local.receiver));
     if let Some(handover) = source::pending_handover(ctx, &local.switchover) {
-        return Some(source::await_handover(ctx, state.become_replica(), local, handover).by(Rule::AwaitHandover));
+        let outcome = source::await_handover(ctx, state.become_replica(), local, handover);
+        return Some(outcome.by(Rule::AwaitHandover));
     }
+
     let election = state.become_candidate(ctx, cause);
     if let Some(ruling) = election::step_without_vote(ctx, election, local, cause) {
         return Some(ruling);
     }
     if let Some(outcome) = vacancy::await_permission(ctx, local) {
-        // Any earlier progress as leader no longer counts.
+        // Any earlier progress as the election leader no longer counts.
         state.become_replica();
         return Some(outcome.by(Rule::AwaitPermission));
     }
+
     election::step(ctx, election, local, cause)
 }
 
 /// Checks a decision's invariants, in release builds too. A violation stops the agent, which fences the server.
 fn assert_safe(ctx: &Context<'_>, decision: &Decision) {
     for action in &decision.outcome.actions {
-        if let Action::Mysql(MysqlAction::EnableWrites { not_after, .. }) = action {
-            assert!(
-                ctx.is_active_side(),
-                "invariant: a standby or a superseded cluster never enables writes"
-            );
-            let lease = ctx.lease().expect("invariant: enabling writes requires a valid lease");
-            assert!(
-                lease.writes_enabled && *not_after < lease.until,
-                "invariant: enabling writes requires a lease marked opened and a deadline before its expiry"
-            );
-        }
-        let claims = matches!(action, Action::Write(write) if write.purpose == Purpose::Claim);
-        if claims || matches!(action, Action::Mysql(MysqlAction::EnableWrites { .. })) {
-            assert!(
-                !flushing::is_relaxed(ctx),
-                "invariant: a claim and enabling writes require restored log flushing"
-            );
-        }
-        if *action == Action::StartUnit {
-            let server = &ctx.view.server;
-            assert!(
-                server.termination.is_some() && server.is_down() && !policy::pause_requested(ctx),
-                "invariant: mysqld is started only after a fence or clone stopped it, and never during a pause"
-            );
-        }
-        if let Action::Mysql(MysqlAction::Clone(_)) = action {
-            let relied_on = ctx
-                .topology()
-                .is_none_or(|topology| preconditions::is_relied_on(ctx, &topology.record));
-            let read_only = ctx.facts().is_some_and(|facts| facts.super_read_only);
-            let competes = ctx.own_master().is_some() || ctx.may_write() || ctx.own_locks().next().is_some();
-            assert!(
-                read_only && !competes && (ctx.view.server.clone_record.is_some() || !relied_on),
-                "invariant: a clone requires a read-only server outside the sync set, with no lease or vote"
-            );
+        match action {
+            Action::Mysql(MysqlAction::EnableWrites { not_after, .. }) => {
+                assert_may_enable_writes(ctx, *not_after);
+                assert_flushing_restored(ctx);
+            }
+            Action::Write(write) if write.purpose == Purpose::Claim => assert_flushing_restored(ctx),
+            Action::StartUnit => assert_may_start_mysqld(ctx),
+            Action::Mysql(MysqlAction::Clone(_)) => assert_may_clone(ctx),
+            _ => {}
         }
     }
+
     assert!(
         !decision.heartbeat_write || ctx.may_write(),
         "invariant: only a server that is allowed to be writable writes the heartbeat"
+    );
+}
+
+fn assert_may_enable_writes(ctx: &Context<'_>, not_after: Moment) {
+    assert!(
+        ctx.is_active_side(),
+        "invariant: a standby or a superseded cluster never enables writes"
+    );
+
+    let lease = ctx.lease().expect("invariant: enabling writes requires a valid lease");
+    assert!(
+        lease.writes_enabled && not_after < lease.until,
+        "invariant: enabling writes requires a lease marked opened and a deadline before its expiry"
+    );
+}
+
+fn assert_flushing_restored(ctx: &Context<'_>) {
+    assert!(
+        !flushing::is_relaxed(ctx),
+        "invariant: a claim and enabling writes require restored log flushing"
+    );
+}
+
+fn assert_may_start_mysqld(ctx: &Context<'_>) {
+    let server = &ctx.view.server;
+    assert!(
+        server.termination.is_some() && server.is_down() && !policy::pause_requested(ctx),
+        "invariant: mysqld is started only after a fence or clone stopped it, and never during a pause"
+    );
+}
+
+fn assert_may_clone(ctx: &Context<'_>) {
+    let is_read_only = ctx.facts().is_some_and(|facts| facts.super_read_only);
+    let has_role_or_vote = ctx.own_master().is_some() || ctx.may_write() || ctx.own_locks().next().is_some();
+    let is_retry = ctx.view.server.clone_record.is_some();
+    let is_relied_on = ctx
+        .topology()
+        .is_none_or(|topology| preconditions::is_relied_on(ctx, &topology.record));
+
+    assert!(
+        is_read_only && !has_role_or_vote && (is_retry || !is_relied_on),
+        "invariant: a clone requires a read-only server outside the sync set, with no lease or vote"
     );
 }

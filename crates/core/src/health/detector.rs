@@ -20,7 +20,9 @@ use crate::model::message::Message;
 use crate::model::server::{Health, Process};
 use crate::model::time::Moment;
 
+/// The explanation in [`Health`] after [`Outcome::ShuttingDown`].
 pub const SHUTTING_DOWN: &str = "mysqld is shutting down";
+/// The explanation in [`Health`] between a restart of mysqld and its first answer.
 pub(crate) const STARTED: &str = "mysqld has started but has not responded yet";
 
 /// The detector's part of `heartbeat.*`. The caller applies the probe timeouts.
@@ -42,7 +44,10 @@ pub enum Outcome {
     /// The probe completed.
     Success,
     /// The server did not answer, or its storage is full or broken.
-    Failure { why: Message },
+    Failure {
+        /// How the probe failed.
+        why: Message,
+    },
     /// The probe did not finish, but the server makes progress.
     Slow {
         /// What did not finish.
@@ -61,9 +66,13 @@ pub enum Outcome {
         by: Message,
     },
     /// The server answers the write with an error that is no evidence of a failure.
-    Rejected { why: Message },
+    Rejected {
+        /// The server's error.
+        why: Message,
+    },
     /// The server is alive but refuses the connection.
     Refused {
+        /// The error with which the connection was refused.
         why: Message,
         /// The account is at fault, rather than a limit, TLS or a privilege.
         login_denied: bool,
@@ -83,6 +92,7 @@ pub enum Next {
     Retry,
 }
 
+/// Derives the local server's [`Health`] from the outcomes of its probes.
 #[derive(Debug, Clone, Default)]
 pub struct FailureDetector {
     config: Config,
@@ -106,10 +116,12 @@ impl FailureDetector {
         }
     }
 
+    /// Returns the verdict on the outcomes observed so far.
     pub fn health(&self) -> &Health {
         &self.health
     }
 
+    /// Returns what is known about the mysqld process.
     pub fn process(&self) -> Process {
         self.process
     }
@@ -122,13 +134,8 @@ impl FailureDetector {
             Outcome::Slow { why } => self.progressed(Health::Slow { why }),
             Outcome::Stalled { why } => self.stalled(Health::Slow { why: why.clone() }, why, now),
             Outcome::ShuttingDown => {
-                self.stalled(
-                    Health::Unreachable {
-                        why: SHUTTING_DOWN.into(),
-                    },
-                    SHUTTING_DOWN.into(),
-                    now,
-                );
+                let why = Message::new(SHUTTING_DOWN);
+                self.stalled(Health::Unreachable { why: why.clone() }, why, now);
             }
             Outcome::Failure { why } => self.failed(why, now),
             Outcome::Blocked { by } | Outcome::Rejected { why: by } => self.responded(Health::Blocked { by }),
@@ -152,7 +159,7 @@ impl FailureDetector {
         }
     }
 
-    /// Returns when [`FailureDetector::tick`] must be called next.
+    /// Returns when [`FailureDetector::tick`] must be called next, or `None` if no `exit_grace` is running.
     pub fn wake_at(&self) -> Option<Moment> {
         match self.process {
             Process::Exited { at } if !self.is_failed() => Some(at + self.config.exit_grace),
@@ -162,8 +169,8 @@ impl FailureDetector {
 
     /// Returns when to probe next. The retry interval applies after a failure, until the server has failed or exited.
     pub fn next(&self) -> Next {
-        let counting = self.failures > 0 && !self.is_failed() && !self.has_exited();
-        if counting { Next::Retry } else { Next::Interval }
+        let is_retrying = self.failures > 0 && !self.is_failed() && !self.has_exited();
+        if is_retrying { Next::Retry } else { Next::Interval }
     }
 
     /// Whether the server counts as failed only because it has not yet passed `recover_after` probes.
@@ -179,24 +186,36 @@ impl FailureDetector {
         matches!(self.process, Process::Exited { .. })
     }
 
+    /// Handles a probe that shows both that mysqld runs and that it makes progress.
     fn responded(&mut self, health: Health) {
         self.answered();
         self.progressed(health);
     }
 
+    /// Counts a probe that showed progress. The verdict becomes `health`, unless a failed server has yet to recover.
     fn progressed(&mut self, health: Health) {
-        (self.failures, self.failing_since, self.stalled_since) = (0, None, None);
+        self.reset_failures();
+        self.stalled_since = None;
         self.successes = self.successes.saturating_add(1);
-        if !self.is_failed() || self.successes >= self.config.recover_after {
-            self.health = health;
-        } else {
+
+        if self.is_failed() && self.successes < self.config.recover_after {
             self.explain("mysqld answers again, but has yet to pass heartbeat.recover_after probes");
+        } else {
+            self.health = health;
         }
     }
 
+    fn reset_failures(&mut self) {
+        self.failures = 0;
+        self.failing_since = None;
+    }
+
+    /// Handles a probe that showed no progress. The server fails once that has lasted for `stall_timeout`. Until then
+    /// the verdict is `health`, unless the server has already failed.
     fn stalled(&mut self, health: Health, why: Message, now: Moment) {
-        (self.failures, self.failing_since) = (0, None);
+        self.reset_failures();
         self.explain(why.clone());
+
         let since = *self.stalled_since.get_or_insert(now);
         if now.since(since) >= self.config.stall_timeout {
             self.successes = 0;
@@ -206,24 +225,28 @@ impl FailureDetector {
         }
     }
 
-    /// A refusal does not show that the server works, so a failed server stays failed.
+    /// Handles a refused connection. That does not show that the server works, so a failed server stays failed.
     fn refused(&mut self, why: Message) {
         self.answered();
-        (self.failures, self.failing_since, self.stalled_since) = (0, None, None);
+        self.reset_failures();
+        self.stalled_since = None;
         self.successes = 0;
+
         self.explain(why.clone());
         if !self.is_failed() {
             self.health = Health::Unreachable { why };
         }
     }
 
-    /// An answer proves that mysqld runs, even if the process monitor has not found it yet.
+    /// Marks an exited or restarted mysqld as alive. An answer proves that it runs, even if the process monitor has not
+    /// found it yet.
     fn answered(&mut self) {
         if self.has_exited() || self.process == Process::Started {
             self.process = Process::Alive;
         }
     }
 
+    /// Counts a failed probe, and marks the server as failed once the retries are exhausted.
     fn failed(&mut self, why: Message, now: Moment) {
         self.successes = 0;
         if self.has_exited() {
@@ -231,6 +254,7 @@ impl FailureDetector {
             self.tick(now);
             return;
         }
+
         self.explain(why.clone());
         let since = *self.failing_since.get_or_insert(now);
         self.failures = self.failures.saturating_add(1);
@@ -239,6 +263,7 @@ impl FailureDetector {
         }
     }
 
+    /// Records that mysqld has exited, which starts `exit_grace`.
     fn exited(&mut self, now: Moment) {
         self.stalled_since = None;
         self.successes = 0;
@@ -248,7 +273,7 @@ impl FailureDetector {
         self.tick(now);
     }
 
-    /// A verdict can outlast its cause, so its explanation follows the latest observation.
+    /// Replaces the explanation of a failed or unreachable server, because a verdict can outlast its cause.
     fn explain(&mut self, observed: impl Into<Message>) {
         if let Health::Failed { why, .. } | Health::Unreachable { why } = &mut self.health {
             *why = observed.into();

@@ -34,30 +34,28 @@ struct LateRenewal {
 }
 
 impl Renewals {
-    /// Processes the latest lease and snapshot.
+    /// Notices a new renewal of our lease, and remembers it if it was late although other agents reached ZooKeeper.
     pub(crate) fn observe(&mut self, ctx: &Context<'_>) {
         self.late.retain(|late| ctx.now.since(late.at) < MEMORY);
-        if ctx.others_master().is_some() || ctx.lease_node().is_some_and(|lease| lease.record.released) {
+
+        let is_released = ctx.lease_node().is_some_and(|lease| lease.record.released);
+        if ctx.others_master().is_some() || is_released {
             self.last = None;
         }
 
         let Some(term) = ctx.term() else { return };
-        if self.last.as_ref().is_some_and(|last| last.until == term.lease.until) {
+        let is_new_renewal = self.last.as_ref().is_none_or(|last| last.until != term.lease.until);
+        if !is_new_renewal {
             return;
         }
 
-        let versions = ctx
-            .view
-            .snapshot
-            .agents
-            .iter()
-            .map(|(name, agent)| (name.clone(), agent.version))
-            .collect();
-        let Some(previous) = self.last.replace(Renewal {
+        let agents = ctx.view.snapshot.agents.iter();
+        let current = Renewal {
             at: ctx.now,
             until: term.lease.until,
-            versions,
-        }) else {
+            versions: agents.map(|(name, agent)| (name.clone(), agent.version)).collect(),
+        };
+        let Some(previous) = self.last.replace(current) else {
             return;
         };
 
@@ -71,7 +69,8 @@ impl Renewals {
         }
     }
 
-    /// Returns whether the lease was lost, and that was not the only trouble. One outage proves nothing about the next.
+    /// Returns whether several recent renewals were late, and at least one of them so late that the lease stopped
+    /// allowing writes. A single outage proves nothing about the next.
     pub(crate) fn is_unstable(&self) -> bool {
         self.late.len() > 1 && self.late.iter().any(|late| late.was_lost)
     }
@@ -79,9 +78,14 @@ impl Renewals {
 
 /// Returns whether another agent has published more than half of the reports that were due since `renewal`.
 fn others_kept_reporting(ctx: &Context<'_>, renewal: &Renewal) -> bool {
-    ctx.view.snapshot.agents.iter().any(|(name, agent)| {
-        let before = renewal.versions.get(name).copied().unwrap_or(agent.version);
-        let reports = u32::try_from(agent.version.wrapping_sub(before)).unwrap_or(0);
-        name != ctx.me() && agent.record.intervals.renew() * reports > ctx.now.since(renewal.at) / 2
+    let elapsed = ctx.now.since(renewal.at);
+    let mut others = ctx.view.snapshot.agents.iter().filter(|(name, _)| *name != ctx.me());
+
+    others.any(|(name, agent)| {
+        // Each report increments the version of the agent's znode.
+        let earlier_version = renewal.versions.get(name).copied().unwrap_or(agent.version);
+        let reports = u32::try_from(agent.version.wrapping_sub(earlier_version)).unwrap_or(0);
+        let time_covered = agent.record.intervals.renew() * reports;
+        time_covered > elapsed / 2
     })
 }

@@ -36,17 +36,27 @@ pub struct WriteProgress {
 impl WriteProgress {
     /// Records the number of transactions in `gtid_executed`.
     pub fn record_executed(&mut self, count: u64) {
-        self.advanced |= self.executed.replace(count).is_some_and(|before| count > before);
+        if self.executed.is_some_and(|before| count > before) {
+            self.advanced = true;
+        }
+        self.executed = Some(count);
     }
 
     /// Records a sample of the log counters.
     pub fn record_logs(&mut self, logs: LogBytes, now: Moment) {
         let Some(before) = self.logs.replace(logs) else { return };
-        let binlog = logs.binlog.saturating_sub(before.binlog);
-        self.advanced |= binlog.max(logs.redo.saturating_sub(before.redo)) >= MIN_GROWTH;
-        if binlog >= MIN_GROWTH {
-            let start = self.syncing_until.map_or(now, |until| until.max(now));
-            self.syncing_until = Some(start + Duration::from_millis(binlog / (MIN_SYNC_RATE / 1000)));
+
+        let binlog_growth = logs.binlog.saturating_sub(before.binlog);
+        let redo_growth = logs.redo.saturating_sub(before.redo);
+        if binlog_growth >= MIN_GROWTH || redo_growth >= MIN_GROWTH {
+            self.advanced = true;
+        }
+
+        if binlog_growth >= MIN_GROWTH {
+            // Assume that the disk syncs these bytes after those that it is still syncing.
+            let sync_start = self.syncing_until.map_or(now, |until| until.max(now));
+            let bytes_per_ms = MIN_SYNC_RATE / 1000;
+            self.syncing_until = Some(sync_start + Duration::from_millis(binlog_growth / bytes_per_ms));
         }
     }
 
@@ -63,7 +73,9 @@ impl WriteProgress {
 
     /// Returns whether the server has made progress since the last call.
     pub fn take(&mut self, now: Moment) -> bool {
-        std::mem::take(&mut self.advanced) || self.syncing_until.is_some_and(|until| now < until)
+        let has_advanced = std::mem::take(&mut self.advanced);
+        let may_be_syncing = self.syncing_until.is_some_and(|until| now < until);
+        has_advanced || may_be_syncing
     }
 }
 

@@ -36,6 +36,7 @@ pub enum Event {
 }
 
 impl Event {
+    /// Every event for which a hook can be configured.
     pub const ALL: &[Self] = <Self as strum::VariantArray>::VARIANTS;
 
     /// Returns the name used in `hooks.<event>` and `MYSQL_HA_EVENT`.
@@ -48,12 +49,14 @@ impl Event {
 /// A member, as passed to hooks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HookMember {
+    /// The member's name in `topology`.
     pub name: String,
     /// `host:port`.
     pub address: String,
 }
 
 impl HookMember {
+    /// Returns the member `name`. Its address is empty if `topology` does not list it.
     fn of(topology: &Topology, name: &str) -> Self {
         let address = topology.members.get(name).map(|member| member.address.clone());
         Self {
@@ -66,6 +69,7 @@ impl HookMember {
 /// A hook invocation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Call {
+    /// The event, which selects the hook.
     pub event: Event,
     /// The current epoch, or the next one for `pre_promote`.
     pub epoch: u64,
@@ -108,22 +112,18 @@ impl Call {
 
     /// Returns the hook's environment variables. Unknown values are empty.
     pub fn environment(&self, cluster: &str, name: &str) -> [(&'static str, String); 9] {
-        let (old, new) = (
-            self.old.clone().unwrap_or_default(),
-            self.new.clone().unwrap_or_default(),
-        );
+        let old = self.old.clone().unwrap_or_default();
+        let new = self.new.clone().unwrap_or_default();
+        let epoch = match self.epoch {
+            0 => String::new(),
+            epoch => epoch.to_string(),
+        };
+
         [
             ("MYSQL_HA_EVENT", self.event.name().to_owned()),
             ("MYSQL_HA_CLUSTER", cluster.to_owned()),
             ("MYSQL_HA_NAME", name.to_owned()),
-            (
-                "MYSQL_HA_EPOCH",
-                if self.epoch == 0 {
-                    String::new()
-                } else {
-                    self.epoch.to_string()
-                },
-            ),
+            ("MYSQL_HA_EPOCH", epoch),
             ("MYSQL_HA_REASON", self.reason.code().to_owned()),
             ("MYSQL_HA_OLD_PRIMARY", old.name),
             ("MYSQL_HA_OLD_PRIMARY_ADDRESS", old.address),
@@ -140,16 +140,26 @@ pub struct HookTracker {
     term: Option<u64>,
     /// The last fence before that `post_promote`. A later fence undoes the hook's effects, so it must run again.
     fenced_at: Option<Moment>,
-    /// The last known primary and its epoch. `previous_primary` is its predecessor.
-    primary: Option<(u64, HookMember)>,
+    /// The last known primary.
+    primary: Option<KnownPrimary>,
+    /// The predecessor of `primary`.
     previous_primary: Option<HookMember>,
     /// Set while there is no primary.
     vacancy: Option<Vacancy>,
 }
 
+/// A primary that `topology` has published.
+#[derive(Debug)]
+struct KnownPrimary {
+    epoch: u64,
+    member: HookMember,
+}
+
+/// A period without a primary.
 #[derive(Debug)]
 struct Vacancy {
     since: Moment,
+    /// Whether `failover_failed` has been triggered for it.
     reported: bool,
 }
 
@@ -170,57 +180,90 @@ impl HookTracker {
     /// Updates the state and returns the hook that is due, if any.
     pub fn observe(&mut self, ctx: &Context<'_>, decision: &Decision) -> Option<Call> {
         self.record_primary(ctx);
-        self.role(ctx).or_else(|| self.vacancy(ctx, decision))
-    }
 
-    fn record_primary(&mut self, ctx: &Context<'_>) {
-        let Some(topology) = ctx.connected().and_then(|_| ctx.topology()).map(|node| &node.record) else {
-            return;
-        };
-        let Some(primary) = &topology.primary else { return };
-        let known_epoch = self.primary.as_ref().map(|(epoch, _)| *epoch);
-        if known_epoch != Some(topology.epoch) {
-            self.previous_primary = self
-                .primary
-                .replace((topology.epoch, HookMember::of(topology, primary)))
-                .map(|(_, member)| member);
-        }
-    }
-
-    fn role(&mut self, ctx: &Context<'_>) -> Option<Call> {
         let topology = &ctx.topology()?.record;
-        if ctx.may_write() && ctx.writable() {
-            let fenced_at = ctx.view.server.fence.took_effect_at();
-            let already_ran = self.term == Some(topology.epoch) && self.fenced_at == fenced_at;
-            return (topology.primary.as_deref() == Some(ctx.me()) && !already_ran).then(|| {
-                (self.term, self.fenced_at) = (Some(topology.epoch), fenced_at);
-                self.call(ctx, Event::PostPromote, topology.reason)
+        let role_change = if ctx.may_write() {
+            self.due_post_promote(ctx, topology)
+        } else {
+            self.due_post_demote(ctx, topology)
+        };
+        if role_change.is_some() {
+            return role_change;
+        }
+
+        self.due_failover_failed(ctx, topology, decision)
+    }
+
+    /// Remembers the primary of each new epoch, and its predecessor.
+    fn record_primary(&mut self, ctx: &Context<'_>) {
+        if ctx.connected().is_none() {
+            return;
+        }
+        let Some(node) = ctx.topology() else { return };
+        let topology = &node.record;
+        let Some(name) = &topology.primary else { return };
+
+        let is_new_epoch = self.primary.as_ref().is_none_or(|known| known.epoch != topology.epoch);
+        if is_new_epoch {
+            self.previous_primary = self.primary.take().map(|known| known.member);
+            self.primary = Some(KnownPrimary {
+                epoch: topology.epoch,
+                member: HookMember::of(topology, name),
             });
         }
-        let read_only = ctx.exited() || (!ctx.reading_is_stale() && ctx.facts().is_some_and(|facts| !facts.writable()));
-        if self.term.is_none() || ctx.may_write() || !read_only {
-            return None;
-        }
-        let is_published = topology.writer().is_some_and(|name| name == ctx.me());
-        // Wait for `topology` to show the demotion and its reason.
-        if is_published && ctx.connected().is_some() {
-            return None;
-        }
-        self.term = None;
-        let fence_reason = ctx.view.server.fence.completed().unwrap_or(Reason::LeaseLost);
-        Some(self.call(
-            ctx,
-            Event::PostDemote,
-            if is_published { fence_reason } else { topology.reason },
-        ))
     }
 
-    /// Returns `failover_failed` when due, only on the first agent by name. Waits longer while an agent makes progress.
-    fn vacancy(&mut self, ctx: &Context<'_>, decision: &Decision) -> Option<Call> {
+    /// Returns `post_promote` once a server that may write is writable and published as the primary. The hook is due
+    /// once per epoch, and again after each fence.
+    fn due_post_promote(&mut self, ctx: &Context<'_>, topology: &Topology) -> Option<Call> {
+        let is_published = topology.primary.as_deref() == Some(ctx.me());
+        if !ctx.writable() || !is_published {
+            return None;
+        }
+
+        let fenced_at = ctx.view.server.fence.took_effect_at();
+        let already_ran = self.term == Some(topology.epoch) && self.fenced_at == fenced_at;
+        if already_ran {
+            return None;
+        }
+
+        self.term = Some(topology.epoch);
+        self.fenced_at = fenced_at;
+        Some(self.call(ctx, Event::PostPromote, topology.reason))
+    }
+
+    /// Returns `post_demote` once a former primary that may no longer write is read-only or has exited.
+    fn due_post_demote(&mut self, ctx: &Context<'_>, topology: &Topology) -> Option<Call> {
+        let was_promoted = self.term.is_some();
+        let is_read_only = !ctx.reading_is_stale() && ctx.facts().is_some_and(|facts| !facts.writable());
+        let has_stopped_writes = ctx.exited() || is_read_only;
+        if !was_promoted || !has_stopped_writes {
+            return None;
+        }
+
+        // Wait for `topology` to show the demotion and its reason.
+        let is_still_published = topology.writer().is_some_and(|name| name == ctx.me());
+        if is_still_published && ctx.connected().is_some() {
+            return None;
+        }
+
+        let reason = if is_still_published {
+            ctx.view.server.fence.completed().unwrap_or(Reason::LeaseLost)
+        } else {
+            topology.reason
+        };
+        self.term = None;
+        Some(self.call(ctx, Event::PostDemote, reason))
+    }
+
+    /// Returns `failover_failed` once there has been no primary for too long. Only the first agent by name runs it, and
+    /// only once. The timeout is longer while an agent makes progress.
+    fn due_failover_failed(&mut self, ctx: &Context<'_>, topology: &Topology, decision: &Decision) -> Option<Call> {
         let (_, session_timeout) = ctx.connected()?;
-        let topology = &ctx.topology()?.record;
+
         let has_primary = topology.primary.is_some() || ctx.view.snapshot.master.present().is_some();
-        if has_primary || policy::paused(ctx).is_some() || ctx.standby().is_some_and(|link| link.seed.is_some()) {
+        let is_seeding_standby = ctx.standby().is_some_and(|link| link.seed.is_some());
+        if has_primary || policy::paused(ctx).is_some() || is_seeding_standby {
             self.vacancy = None;
             return None;
         }
@@ -228,94 +271,118 @@ impl HookTracker {
             since: ctx.now,
             reported: false,
         });
-        let timeout = match ctx
-            .view
-            .snapshot
-            .agents
-            .values()
-            .any(|node| makes_progress(&node.record))
-        {
-            true => session_timeout + ctx.view.config.catch_up_timeout,
-            false => session_timeout,
+
+        let agents = &ctx.view.snapshot.agents;
+        let timeout = if agents.values().any(|agent| makes_progress(&agent.record)) {
+            session_timeout + ctx.view.config.catch_up_timeout
+        } else {
+            session_timeout
         };
-        let is_first_agent = ctx
-            .view
-            .snapshot
-            .agents
-            .keys()
-            .next()
-            .is_some_and(|name| name == ctx.me());
+        let is_first_agent = agents.keys().next().is_some_and(|name| name == ctx.me());
         if vacancy.reported || !is_first_agent || ctx.now < vacancy.since + timeout {
             return None;
         }
+
         vacancy.reported = true;
-        // The election leader's reason says what blocks the failover.
-        let own_reason = Some(decision.outcome.reason).filter(|_| !decision.non_sync);
-        let others = ctx.others().filter(|agent| !agent.non_sync).map(|agent| agent.reason);
-        let reason = own_reason
-            .into_iter()
-            .chain(others)
-            .find(|reason| *reason != Reason::AnotherLeads);
-        Some(self.call(ctx, Event::FailoverFailed, reason.unwrap_or(topology.reason)))
+        let reason = election_leader_reason(ctx, decision).unwrap_or(topology.reason);
+        Some(self.call(ctx, Event::FailoverFailed, reason))
     }
 
     /// Returns the reason for promoting this server.
     pub fn cause(ctx: &Context<'_>) -> Reason {
-        if ctx.own_master().and(ctx.standby()).is_some() {
-            let request = ctx
-                .view
-                .snapshot
-                .switchover
-                .record()
-                .filter(|it| it.progress == Progress::Requested);
-            return if request.is_some_and(|it| it.force) {
+        if is_standby_leader(ctx) {
+            let request = ctx.view.snapshot.switchover.record();
+            let is_forced = request.is_some_and(|request| request.progress == Progress::Requested && request.force);
+            return if is_forced {
                 Reason::Forced
             } else {
                 Reason::SiteSwitchover
             };
         }
-        let vacancy = ctx
-            .topology()
-            .map(|node| &node.record)
-            .filter(|topology| topology.primary.is_none());
-        vacancy.map_or(Reason::Switchover, |topology| topology.reason)
+
+        match ctx.topology() {
+            Some(topology) if topology.record.primary.is_none() => topology.record.reason,
+            _ => Reason::Switchover,
+        }
     }
 
     /// Builds the call for an event that the caller has detected.
     pub fn call(&self, ctx: &Context<'_>, event: Event, reason: Reason) -> Call {
         let topology = ctx.topology().map(|node| &node.record);
-        let epoch = topology.map_or(0, |topology| topology.epoch);
-        let new = match event {
+        let current_epoch = topology.map_or(0, |topology| topology.epoch);
+
+        let new_name = match event {
             Event::PrePromote | Event::PostPromote => Some(ctx.me()),
-            _ => topology.and_then(|topology| {
-                let target = topology.handover.as_ref().map(|handover| handover.to.as_str());
-                // The claim clears `handover`, and `primary` is set only once the target is writable.
-                let request = ctx.view.snapshot.switchover.record();
-                let claimant = request.filter(|it| it.epoch + 1 == epoch && topology.reason == Reason::Switchover);
-                topology
-                    .primary
-                    .as_deref()
-                    .or(target)
-                    .or(claimant.map(|it| it.to.as_str()))
-                    .filter(|name| *name != ctx.me())
-            }),
+            _ => current_or_designated_primary(ctx).filter(|name| *name != ctx.me()),
         };
-        // If the new primary is already published in this epoch, the old one is its predecessor.
-        let primary = self.primary.as_ref().map(|(epoch, member)| (Some(*epoch), member));
-        let old = match primary {
-            // The old primary is at the other site. A hook must not take an earlier leader for it.
-            _ if event == Event::PrePromote && ctx.own_master().and(ctx.standby()).is_some() => None,
-            Some((at, member)) if at != Some(epoch) || new != Some(member.name.as_str()) => Some(member.clone()),
-            _ => self.previous_primary.clone(),
+        let new = new_name.map(|name| match topology {
+            Some(topology) => HookMember::of(topology, name),
+            None => HookMember::default(),
+        });
+
+        let old = if event == Event::PrePromote && is_standby_leader(ctx) {
+            // The old primary is at the other site. A hook must not mistake an earlier standby leader for it.
+            None
+        } else {
+            self.old_primary(current_epoch, new_name).cloned()
+        };
+
+        let epoch = match event {
+            Event::PrePromote => current_epoch + 1,
+            _ => current_epoch,
         };
         Call {
             event,
-            epoch: epoch + u64::from(event == Event::PrePromote),
+            epoch,
             reason,
             old,
-            new: new.map(|name| topology.map_or_else(HookMember::default, |topology| HookMember::of(topology, name))),
+            new,
         }
     }
+
+    /// Returns the primary that `new_name` replaces, if known. That is the last known primary, or its predecessor if
+    /// `new_name` is already published in this epoch.
+    fn old_primary(&self, epoch: u64, new_name: Option<&str>) -> Option<&HookMember> {
+        let known = self.primary.as_ref()?;
+        let is_new_primary = known.epoch == epoch && new_name == Some(known.member.name.as_str());
+        if is_new_primary {
+            self.previous_primary.as_ref()
+        } else {
+            Some(&known.member)
+        }
+    }
+}
+
+fn is_standby_leader(ctx: &Context<'_>) -> bool {
+    ctx.own_master().is_some() && ctx.standby().is_some()
+}
+
+/// Returns the name of the primary or, during a switchover's handover, of its target. `None` if there is neither.
+fn current_or_designated_primary<'a>(ctx: &Context<'a>) -> Option<&'a str> {
+    let topology = &ctx.topology()?.record;
+    if let Some(primary) = &topology.primary {
+        return Some(primary);
+    }
+    if let Some(handover) = &topology.handover {
+        return Some(&handover.to);
+    }
+
+    // The claim clears `handover`, and `primary` is set only once the target is writable.
+    let request = ctx.view.snapshot.switchover.record()?;
+    let target_has_claimed = request.epoch + 1 == topology.epoch && topology.reason == Reason::Switchover;
+    target_has_claimed.then_some(request.to.as_str())
+}
+
+/// Returns the election leader's reason, which says what blocks the failover. Returns `None` if every agent is non-sync
+/// or waits for another one.
+fn election_leader_reason(ctx: &Context<'_>, decision: &Decision) -> Option<Reason> {
+    if !decision.non_sync && decision.outcome.reason != Reason::AnotherLeads {
+        return Some(decision.outcome.reason);
+    }
+
+    ctx.others()
+        .find(|agent| !agent.non_sync && agent.reason != Reason::AnotherLeads)
+        .map(|agent| agent.reason)
 }
 
 /// Returns whether an agent is moving towards a promotion.

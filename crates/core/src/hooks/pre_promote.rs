@@ -14,9 +14,13 @@ use std::time::Duration;
 use crate::context::Context;
 use crate::model::message::Message;
 use crate::model::records::{PrePromoteRecord, Progress, Topology};
+use crate::model::results::HookRun;
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
 use crate::retry;
+
+/// A lower bound that every run of the hook meets. A switchover's operation id is enough to identify its run.
+const ANY_TIME: Moment = Moment(0);
 
 /// Evidence that `hooks.pre_promote` has approved, or does not apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,64 +43,89 @@ pub(crate) fn due(ctx: &Context<'_>, leading: Option<Moment>) -> Option<String> 
     if !ctx.view.config.pre_promote {
         return None;
     }
-    let (occasion, since) = match active_switchover(ctx) {
-        Some(operation) => (operation.to_owned(), Moment(0)),
-        None => (election_attempt(ctx).filter(|_| is_promotion(ctx))?, leading?),
+
+    if let Some(operation) = active_switchover(ctx) {
+        return needs_run(ctx, operation, ANY_TIME).then(|| operation.to_owned());
+    }
+
+    let election_start = leading?;
+    let attempt = election_attempt(ctx)?;
+    needs_run(ctx, &attempt, election_start).then_some(attempt)
+}
+
+/// Returns whether the hook has not run for `attempt` since `since`, or has vetoed it long enough ago to run again.
+fn needs_run(ctx: &Context<'_>, attempt: &str, since: Moment) -> bool {
+    let Some(run) = run_for(ctx, attempt, since) else {
+        return true;
     };
-    let asked = ctx
-        .actions()
-        .pre_promote
-        .as_ref()
-        .filter(|asked| asked.occasion == occasion && asked.at >= since);
-    let due = asked.is_none_or(|asked| {
-        asked
-            .answer
-            .as_ref()
-            .is_some_and(|(answer, at)| answer.is_err() && retry::ELECTION_TURN.is_due(*at, ctx.now))
-    });
-    due.then_some(occasion)
+
+    match &run.answer {
+        Some((Err(_), vetoed_at)) => retry::ELECTION_TURN.is_due(*vetoed_at, ctx.now),
+        Some((Ok(()), _)) | None => false,
+    }
+}
+
+/// Returns the hook's last run, if it was for `attempt` and was not requested before `since`.
+fn run_for<'a>(ctx: &Context<'a>, attempt: &str, since: Moment) -> Option<&'a HookRun> {
+    let last_run = ctx.actions().pre_promote.as_ref();
+    last_run.filter(|run| run.occasion == attempt && run.at >= since)
 }
 
 /// Returns until when only the target or the old primary may claim the role after a switchover's handover. After that,
 /// any member can be elected, and the request stays `Released` until one is. `None` before the handover or after a
 /// claim.
 pub fn held_until(topology: &Versioned<Topology>, operation: &str) -> Option<Moment> {
-    let handover = topology
-        .record
-        .handover
-        .as_ref()
-        .filter(|handover| handover.operation == operation)?;
+    let handover = topology.record.handover.as_ref()?;
+    if handover.operation != operation {
+        return None;
+    }
+
     Some(topology.first_seen + Duration::from_millis(handover.hold_ms))
 }
 
-/// Returns the operation id of the takeover that this server is to make as the leader of a standby.
+/// Returns the operation id under which this standby is to take over from its source. Returns `None` if neither site
+/// has requested that, or this server is not the standby leader.
 fn takeover<'a>(ctx: &Context<'a>) -> Option<&'a str> {
-    let (link, remote) = (ctx.own_master().and(ctx.standby())?, &ctx.view.server.remote);
-    let own = ctx.view.snapshot.switchover.record().filter(|request| {
-        request.site && request.progress == Progress::Requested && (request.force || !link.remote.is_cluster())
-    });
-    let offered = remote
-        .offer(link)
-        .map(|_| remote.request.as_ref().map_or(&link.id, |it| &it.operation));
-    own.map(|request| &request.operation)
-        .or(offered)
-        .or(remote.pending(false))
-        .map(String::as_str)
+    ctx.own_master()?;
+    let link = ctx.standby()?;
+
+    // A request at this site counts if it is forced, or if the source is external.
+    if let Some(request) = ctx.view.snapshot.switchover.record()
+        && request.site
+        && request.progress == Progress::Requested
+        && (request.force || !link.remote.is_cluster())
+    {
+        return Some(&request.operation);
+    }
+
+    let remote = &ctx.view.server.remote;
+    let source_has_handed_over = remote.offer(link).is_some();
+    if source_has_handed_over {
+        return match &remote.request {
+            Some(request) => Some(&request.operation),
+            None => Some(&link.id),
+        };
+    }
+
+    let site_switchover = remote.pending(false)?;
+    Some(site_switchover)
 }
 
-/// Returns the hook's result for that takeover.
+/// Returns the hook's result for this standby's takeover from its source.
 pub(crate) fn for_takeover<'a>(ctx: &Context<'a>) -> PrePromoteState<'a> {
     for_switchover(ctx, takeover(ctx).unwrap_or_default())
 }
 
-/// Returns the operation id of an active switchover to this server.
+/// Returns the operation id of an active switchover to this server, if any. A standby's takeover counts as one.
 fn active_switchover<'a>(ctx: &Context<'a>) -> Option<&'a str> {
     if let Some(operation) = takeover(ctx) {
         return Some(operation);
     }
+
     let request = &ctx.view.snapshot.switchover.present()?.record;
     let node = ctx.topology()?;
     let topology = &node.record;
+
     let is_active = match request.progress {
         Progress::Requested => request.epoch == topology.epoch && topology.primary.as_ref() == Some(&request.from),
         // After the deadline, the target joins a normal election. That would wait forever for the hook if the
@@ -104,11 +133,21 @@ fn active_switchover<'a>(ctx: &Context<'a>) -> Option<&'a str> {
         Progress::Released => held_until(node, &request.operation).is_some_and(|until| ctx.now < until),
         Progress::Done | Progress::Refused | Progress::Undone => false,
     };
-    (is_active && request.to == ctx.me() && !request.after_loss).then_some(&request.operation)
+    if !is_active || request.to != ctx.me() || request.after_loss {
+        return None;
+    }
+
+    Some(&request.operation)
 }
 
+/// Returns the id of this server's attempt to be elected, or `None` if winning would be no promotion.
 fn election_attempt(ctx: &Context<'_>) -> Option<String> {
-    Some(format!("epoch {}", ctx.topology()?.record.epoch + 1))
+    if !is_promotion(ctx) {
+        return None;
+    }
+
+    let next_epoch = ctx.topology()?.record.epoch + 1;
+    Some(format!("epoch {next_epoch}"))
 }
 
 /// Returns whether this server neither holds `master` nor is the last writer.
@@ -118,48 +157,48 @@ fn is_promotion(ctx: &Context<'_>) -> bool {
 
 /// Returns the hook's result for this election.
 pub(crate) fn for_election<'a>(ctx: &Context<'a>, election_start: Moment) -> PrePromoteState<'a> {
-    match election_attempt(ctx).filter(|_| is_promotion(ctx)) {
-        Some(occasion) => hook_state(ctx, &occasion, election_start),
+    match election_attempt(ctx) {
+        Some(attempt) => hook_state(ctx, &attempt, election_start),
         None => PrePromoteState::Approved(Approved(())),
     }
 }
 
 /// Returns the hook's result for this switchover.
 pub(crate) fn for_switchover<'a>(ctx: &Context<'a>, operation: &str) -> PrePromoteState<'a> {
-    hook_state(ctx, operation, Moment(0))
+    hook_state(ctx, operation, ANY_TIME)
 }
 
-fn hook_state<'a>(ctx: &Context<'a>, occasion: &str, since: Moment) -> PrePromoteState<'a> {
+/// Returns the hook's result for `attempt`, ignoring a run before `since`. Without a hook, every attempt is approved.
+fn hook_state<'a>(ctx: &Context<'a>, attempt: &str, since: Moment) -> PrePromoteState<'a> {
     if !ctx.view.config.pre_promote {
         return PrePromoteState::Approved(Approved(()));
     }
-    let asked = ctx
-        .actions()
-        .pre_promote
-        .as_ref()
-        .filter(|asked| asked.occasion == occasion && asked.at >= since);
-    match asked.and_then(|asked| asked.answer.as_ref()) {
+
+    let answer = run_for(ctx, attempt, since).and_then(|run| run.answer.as_ref());
+    match answer {
         None => PrePromoteState::Pending,
         Some((Ok(()), _)) => PrePromoteState::Approved(Approved(())),
         Some((Err(why), _)) => PrePromoteState::Refused(why),
     }
 }
 
-/// Returns the record to publish, or `None` if the hook is not configured.
+/// Returns the record to publish, or `None` if the hook is not configured. The record is empty until the hook has
+/// answered for an active switchover.
 pub(crate) fn record(ctx: &Context<'_>) -> Option<PrePromoteRecord> {
     if !ctx.view.config.pre_promote {
         return None;
     }
-    let answered = active_switchover(ctx).and_then(|operation| {
-        let refused = match for_switchover(ctx, operation) {
-            PrePromoteState::Pending => return None,
-            PrePromoteState::Approved(_) => None,
-            PrePromoteState::Refused(why) => Some(why.clone()),
-        };
-        Some(PrePromoteRecord {
-            operation: operation.to_owned(),
-            refused,
-        })
-    });
-    Some(answered.unwrap_or_default())
+    let Some(operation) = active_switchover(ctx) else {
+        return Some(PrePromoteRecord::default());
+    };
+
+    let refused = match for_switchover(ctx, operation) {
+        PrePromoteState::Pending => return Some(PrePromoteRecord::default()),
+        PrePromoteState::Approved(_) => None,
+        PrePromoteState::Refused(why) => Some(why.clone()),
+    };
+    Some(PrePromoteRecord {
+        operation: operation.to_owned(),
+        refused,
+    })
 }

@@ -25,10 +25,17 @@ pub fn writes_lease(ops: &[Op]) -> bool {
 pub struct Commit {
     session: i64,
     ops: Vec<Op>,
-    /// The lease record and its resulting version. `None` while an earlier write is being resolved.
-    sent: Option<(Lease, i32)>,
+    /// The lease write that was sent. `None` while an earlier write is being resolved.
+    sent: Option<LeaseWrite>,
     /// Why the transaction got no response.
     unanswered: Message,
+}
+
+/// The state of the `lease` node once a transaction is applied.
+#[derive(Debug, Clone)]
+struct LeaseWrite {
+    record: Lease,
+    version: i32,
 }
 
 impl Commit {
@@ -40,6 +47,7 @@ impl Commit {
             sent: None,
             unanswered: Message::default(),
         };
+
         if keeper.has_pending() {
             Step::Read(commit)
         } else {
@@ -47,44 +55,57 @@ impl Commit {
         }
     }
 
+    /// Records the lease write as pending, and asks the driver to execute the transaction.
     fn send(mut self, keeper: &mut Keeper, now: Moment) -> Step<Self> {
-        let Some((record, version)) = complete_lease_write(&mut self.ops, keeper, now) else {
+        let Some(write) = complete_lease_write(&mut self.ops, keeper, now) else {
             return Step::Done(Outcome::NotDone {
                 why: "the lease can only be created or updated".into(),
             });
         };
+
         let creates_master = self.ops.iter().any(|op| matches!(op, Op::Create(Path::Master, _)));
-        let session = keeper
-            .confirmed()
-            .filter(|_| !creates_master)
-            .map_or(self.session, |last| last.session);
-        self.sent = Some((record.clone(), version));
+        let master_session = match keeper.confirmed() {
+            Some(last) if !creates_master => last.session,
+            _ => self.session,
+        };
+        self.sent = Some(write.clone());
         keeper.begin(Attempt {
-            record,
+            record: write.record,
             sent: now,
-            version,
-            session,
+            version: write.version,
+            session: master_session,
         });
+
         let ops = self.ops.clone();
         Step::Write(self, ops)
     }
 
+    /// Resolves an earlier unanswered write. Then sends this transaction, unless the read failed or showed that the
+    /// lease has been acquired or lost.
     fn resolve_earlier_write(self, keeper: &mut Keeper, result: ReadResult, now: Moment) -> Step<Self> {
-        let why = match result.map(|node| keeper.resolve(node.as_ref())) {
-            Ok(Resolved::Applied | Resolved::NotApplied) => return self.send(keeper, now),
-            // The controller planned this write without knowing that we hold the lease.
-            Ok(Resolved::Acquired) => "an earlier transaction already acquired the lease".into(),
-            Ok(Resolved::Lost(why)) => why.context("the lease was already lost"),
-            Err(why) => {
+        let node = match result {
+            Ok(node) => node,
+            Err(error) => {
                 let write = if keeper.confirmed().is_some() {
                     "renewal"
                 } else {
                     "acquisition"
                 };
-                why.context(format!("the outcome of the last lease {write} is unknown"))
+                let why = error.context(format!("the outcome of the last lease {write} is unknown"));
+                return Step::Done(Outcome::NotDone { why });
             }
         };
-        Step::Done(Outcome::NotDone { why })
+
+        match keeper.resolve(node.as_ref()) {
+            Resolved::Applied | Resolved::NotApplied => self.send(keeper, now),
+            // The controller planned this write without knowing that we hold the lease.
+            Resolved::Acquired => Step::Done(Outcome::NotDone {
+                why: "an earlier transaction already acquired the lease".into(),
+            }),
+            Resolved::Lost(why) => Step::Done(Outcome::NotDone {
+                why: why.context("the lease was already lost"),
+            }),
+        }
     }
 }
 
@@ -92,9 +113,11 @@ impl Operation for Commit {
     type Output = Outcome;
 
     fn on_read(self, keeper: &mut Keeper, result: ReadResult, now: Moment) -> Step<Self> {
-        let Some((record, version)) = &self.sent else {
+        let Some(LeaseWrite { record, version }) = &self.sent else {
             return self.resolve_earlier_write(keeper, result, now);
         };
+
+        // Our transaction got no response, so infer its outcome from the node.
         let not_applied = || Outcome::NotDone {
             why: self.unanswered.clone().context("the lease update was not applied"),
         };
@@ -109,6 +132,7 @@ impl Operation for Commit {
             // The read failed, or another agent has written since, possibly after our write.
             _ => return Step::Done(Outcome::Unknown { why: self.unanswered }),
         };
+
         self.on_write(keeper, outcome, now)
     }
 
@@ -129,37 +153,51 @@ impl Operation for Commit {
                 });
             }
         }
+
         Step::Done(outcome)
     }
 }
 
 /// Sets the send time of the lease write in `ops`. While we hold the lease, also updates its version, sequence number
-/// and watermark, because renewals have continued since the controller's snapshot. Returns the record and its resulting
-/// version.
-fn complete_lease_write(ops: &mut [Op], keeper: &Keeper, now: Moment) -> Option<(Lease, i32)> {
-    ops.iter_mut().find_map(|op| match op {
-        Op::Set(Path::Lease, Record::Lease(lease), version) => {
-            if let Some(last) = keeper.confirmed() {
-                *version = last.version;
-                lease.sequence = lease.sequence.max(last.record.sequence + 1);
-                if lease.epoch == last.record.epoch {
-                    lease.watermark = lease.watermark.union(&last.record.watermark);
+/// and watermark, because renewals have continued since the controller's snapshot. Returns `None` if `ops` neither
+/// create nor update the lease.
+fn complete_lease_write(ops: &mut [Op], keeper: &Keeper, now: Moment) -> Option<LeaseWrite> {
+    for op in ops {
+        match op {
+            Op::Set(Path::Lease, Record::Lease(lease), expected_version) => {
+                if let Some(last) = keeper.confirmed() {
+                    *expected_version = last.version;
+                    lease.sequence = lease.sequence.max(last.record.sequence + 1);
+                    if lease.epoch == last.record.epoch {
+                        lease.watermark = lease.watermark.union(&last.record.watermark);
+                    }
                 }
+
+                lease.sent = keeper.stamp(now);
+                return Some(LeaseWrite {
+                    record: lease.clone(),
+                    version: *expected_version + 1,
+                });
             }
-            lease.sent = keeper.stamp(now);
-            Some((lease.clone(), *version + 1))
+            Op::Create(Path::Lease, Record::Lease(lease)) => {
+                lease.sent = keeper.stamp(now);
+                return Some(LeaseWrite {
+                    record: lease.clone(),
+                    version: 0,
+                });
+            }
+            _ => {}
         }
-        Op::Create(Path::Lease, Record::Lease(lease)) => {
-            lease.sent = keeper.stamp(now);
-            Some((lease.clone(), 0))
-        }
-        _ => None,
-    })
+    }
+
+    None
 }
 
 /// Builds the outcome for `ops` that were confirmed by reading back.
 fn confirmed_outcome(ops: &[Op]) -> Outcome {
-    let (mut created, mut versions) = (Vec::new(), Vec::new());
+    let mut created = Vec::new();
+    let mut versions = Vec::new();
+
     for op in ops {
         match op {
             Op::Create(Path::NewLock | Path::NewIncident, _) | Op::Check(..) | Op::Delete(..) => {}
@@ -170,5 +208,6 @@ fn confirmed_outcome(ops: &[Op]) -> Outcome {
             Op::Set(path, _, version) => versions.push((path.clone(), version + 1)),
         }
     }
+
     Outcome::Done { created, versions }
 }

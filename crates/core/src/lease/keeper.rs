@@ -21,6 +21,7 @@ use crate::model::view::LocalLease;
 /// The ZooKeeper session in which all requests of an operation are sent.
 #[derive(Debug, Clone, Copy)]
 pub struct Connection {
+    /// The session id.
     pub session: i64,
     /// The session timeout that ZooKeeper granted.
     pub granted: Duration,
@@ -31,6 +32,7 @@ pub struct Connection {
 pub struct LeaseNode {
     /// The record, or why it cannot be parsed.
     pub record: Result<Lease, Message>,
+    /// The znode's version: 0 when it is created, and one more after each write.
     pub version: i32,
 }
 
@@ -46,6 +48,7 @@ pub type ReadResult = Result<Option<LeaseNode>, Message>;
 
 /// A series of ZooKeeper requests that changes a [`Keeper`].
 pub trait Operation: Sized {
+    /// The result with which the operation finishes.
     type Output;
 
     /// Continues after [`Step::Read`].
@@ -95,15 +98,18 @@ pub(super) struct Attempt {
 }
 
 impl Attempt {
+    /// Returns when the lease that this write grants expires for its holder.
     fn until(&self) -> Moment {
         // Allows for 2% clock drift.
         self.sent + lease_length(Duration::from_millis(self.record.ttl_ms))
     }
 
+    /// Returns whether this write shortens neither the lease nor the failsafe window of `earlier`.
     fn extends(&self, earlier: &Self) -> bool {
         let is_same_pause = self.record.paused.is_some() && self.record.paused == earlier.record.paused;
-        (is_same_pause || self.until() >= earlier.until())
-            && self.record.failsafe_window_ms >= earlier.record.failsafe_window_ms
+        let keeps_deadline = is_same_pause || self.until() >= earlier.until();
+        let keeps_failsafe_window = self.record.failsafe_window_ms >= earlier.record.failsafe_window_ms;
+        keeps_deadline && keeps_failsafe_window
     }
 }
 
@@ -152,17 +158,17 @@ impl Keeper {
     pub fn lease(&self) -> Option<LocalLease> {
         let confirmed = self.confirmed.as_ref()?;
         let latest = self.pending.as_ref().unwrap_or(confirmed);
-        self.is_ours(&latest.record).then(|| LocalLease {
+        if !self.is_ours(&latest.record) {
+            return None;
+        }
+
+        let failsafe_window_ms = u64::min(confirmed.record.failsafe_window_ms, latest.record.failsafe_window_ms);
+        Some(LocalLease {
             epoch: confirmed.record.epoch,
             until: confirmed.until().min(latest.until()),
             writes_enabled: confirmed.record.writes_enabled,
             inherited: false,
-            failsafe_window: Duration::from_millis(
-                confirmed
-                    .record
-                    .failsafe_window_ms
-                    .min(latest.record.failsafe_window_ms),
-            ),
+            failsafe_window: Duration::from_millis(failsafe_window_ms),
         })
     }
 
@@ -197,6 +203,7 @@ impl Keeper {
         Some(Sent::new(&self.instance, now))
     }
 
+    /// Returns whether `record` names this agent as the holder, and is not released.
     fn is_ours(&self, record: &Lease) -> bool {
         record.name == self.name && !record.released
     }
@@ -219,8 +226,10 @@ impl Keeper {
         self.pending = None;
     }
 
+    /// Forgets the lease and any pending write, and reports the loss.
     pub(super) fn lose(&mut self, why: Message) {
-        (self.confirmed, self.pending) = (None, None);
+        self.confirmed = None;
+        self.pending = None;
         self.report(Event::Lost(why));
     }
 
@@ -232,34 +241,45 @@ impl Keeper {
         let Some(pending) = &self.pending else {
             return Resolved::NotApplied;
         };
-        let Some(confirmed) = &self.confirmed else {
-            if node.is_some_and(|node| node.is(&pending.record, pending.version)) {
-                self.confirm();
-                self.report(Event::ClaimConfirmed);
-                return Resolved::Acquired;
+
+        let was_applied = node.is_some_and(|node| node.is(&pending.record, pending.version));
+        if was_applied {
+            return self.resolve_as_applied();
+        }
+
+        if let Some(confirmed) = &self.confirmed {
+            let still_holds_lease = match node {
+                // The node has the version of our last write, or the version that the pending write was to replace.
+                Some(node) => node.version == confirmed.version || node.version == pending.version - 1,
+                // A deleted node does not show whether the write was applied. For a plain renewal, that is harmless.
+                None => self.is_ours(&pending.record) && pending.extends(confirmed),
+            };
+            if !still_holds_lease {
+                let why = describe_loss(node);
+                self.lose(why.clone());
+                return Resolved::Lost(why);
             }
-            self.discard();
-            return Resolved::NotApplied;
-        };
-        let why = match node {
-            Some(node) if node.is(&pending.record, pending.version) => {
-                self.confirm();
-                if self.confirmed.is_some() {
-                    return Resolved::Applied;
-                }
-                "this agent released the lease".into()
-            }
-            Some(node) if node.version == confirmed.version || node.version == pending.version - 1 => {
-                self.discard();
-                return Resolved::NotApplied;
-            }
-            // Nobody can tell any more whether it was applied. For a plain renewal, that does not matter.
-            None if self.is_ours(&pending.record) && pending.extends(confirmed) => {
-                self.discard();
-                return Resolved::NotApplied;
-            }
-            node => describe_loss(node),
-        };
+        }
+
+        self.discard();
+        Resolved::NotApplied
+    }
+
+    /// Confirms the pending write, and returns whether it acquired, updated or released the lease.
+    fn resolve_as_applied(&mut self) -> Resolved {
+        let held_before = self.confirmed.is_some();
+        self.confirm();
+        let holds_now = self.confirmed.is_some();
+
+        if !held_before {
+            self.report(Event::ClaimConfirmed);
+            return Resolved::Acquired;
+        }
+        if holds_now {
+            return Resolved::Applied;
+        }
+
+        let why = Message::new("this agent released the lease");
         self.lose(why.clone());
         Resolved::Lost(why)
     }
@@ -274,9 +294,16 @@ pub(super) fn describe_loss(node: Option<&LeaseNode>) -> Message {
     }
 }
 
-/// Returns until when the server may be writable: the later of the lease deadline and the failsafe deadline. Unless
-/// the lease records `writes_enabled`, it may not.
+/// Returns until when the server may be writable: the later of the lease deadline and the failsafe deadline. Returns
+/// `None` if it must be read-only, because there is no lease that records `writes_enabled`.
 pub fn writable_until(lease: Option<&LocalLease>, failsafe: Option<Moment>) -> Option<Moment> {
-    let until = lease.filter(|lease| lease.writes_enabled)?.until;
-    Some(failsafe.map_or(until, |failsafe| until.max(failsafe)))
+    let lease = lease?;
+    if !lease.writes_enabled {
+        return None;
+    }
+
+    match failsafe {
+        Some(failsafe) => Some(lease.until.max(failsafe)),
+        None => Some(lease.until),
+    }
 }

@@ -22,21 +22,32 @@ pub enum Outcome {
         op: usize,
         /// Its node.
         path: Path,
+        /// ZooKeeper's error.
         why: Refusal,
     },
     /// The write may have been applied, or still may be. Call `Viewer::refresh_all` before doing anything else.
-    Unknown { why: Message },
+    Unknown {
+        /// Why no response arrived.
+        why: Message,
+    },
     /// The write was never sent, or reading back showed that it was not applied.
-    NotDone { why: Message },
+    NotDone {
+        /// What prevented the write.
+        why: Message,
+    },
 }
 
 impl Outcome {
     /// Returns the new version of `path`, if this write created or updated it.
     pub fn version(&self, path: &Path) -> Option<i32> {
-        match self {
-            Outcome::Done { versions, .. } => versions.iter().find(|(at, _)| at == path).map(|(_, version)| *version),
-            _ => None,
-        }
+        let Outcome::Done { versions, .. } = self else {
+            return None;
+        };
+
+        versions
+            .iter()
+            .find(|(written, _)| written == path)
+            .map(|(_, version)| *version)
     }
 
     /// Returns the paths to reread so that the snapshot includes `write`.
@@ -45,11 +56,13 @@ impl Outcome {
             Outcome::Done { created, .. } => created.as_slice(),
             _ => &[],
         };
+        // These two are placeholders for sequential nodes, which ZooKeeper names.
         let named = write
             .ops
             .iter()
             .map(Op::path)
             .filter(|path| !matches!(path, Path::NewLock | Path::NewIncident));
+
         let mut paths: Vec<Path> = named.chain(created).cloned().collect();
         paths.sort();
         paths.dedup();
@@ -64,6 +77,7 @@ pub enum Refusal {
     NoNode,
     /// Another client changed the node's version.
     BadVersion,
+    /// The node to be created already exists.
     NodeExists,
     /// Permission denied: `zookeeper.auth` is missing or wrong.
     NoAuth,

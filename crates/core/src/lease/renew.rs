@@ -12,12 +12,13 @@ use crate::model::message::Message;
 use crate::model::records::Lease;
 use crate::model::time::{Moment, milliseconds};
 
-/// `master` is created and deleted, never rewritten.
+/// The version that `master` must have. Agents create and delete that node, but never rewrite it.
 pub const MASTER_VERSION: i32 = 0;
 
 /// A pause to record in the lease at the next renewal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PauseTerm {
+    /// The operation id of the `pause` request.
     pub operation: String,
     /// When the pause expires.
     pub until: Moment,
@@ -49,14 +50,23 @@ pub enum Renewal {
     /// We hold no lease. The driver must publish the agent record itself.
     NotHeld,
     /// The lease is definitely lost. [`Keeper::lease`] is now `None`.
-    Lost { why: Message },
+    Lost {
+        /// What happened to the lease.
+        why: Message,
+    },
     /// An earlier session owns our `master` node. Renewals resume once a transaction recreates it and writes the lease.
     /// The lease stays valid until it expires. The driver must publish the agent record itself.
     OtherSession,
     /// No response. The lease stays valid until it expires. The next renewal first resolves this one.
-    Unknown { why: Message },
+    Unknown {
+        /// Why no response arrived.
+        why: Message,
+    },
     /// Definitely not applied. The lease stays valid until it expires.
-    NotDone { why: Message },
+    NotDone {
+        /// What prevented the renewal.
+        why: Message,
+    },
 }
 
 /// A renewal in progress. One transaction checks that `master` exists, requires the `lease` version of our last write,
@@ -69,15 +79,24 @@ pub struct Renew {
     writes_enabled: bool,
     pause: Option<PauseTerm>,
     failsafe_window: Option<Duration>,
+    /// See [`Wanted::topology`].
     topology: Option<(u64, i32)>,
-    /// The versions of the damaged `lease` that this renewal replaces (`None` if it was deleted), and of `topology`.
-    replacing: Option<(Option<i32>, i32)>,
+    /// Set if this renewal replaces a damaged `lease`.
+    replacing: Option<Replacement>,
     watermark: GtidSet,
     watermark_limit: Option<GtidSet>,
     agent_update: Option<Op>,
     /// When the transaction was last sent.
     sent: Moment,
     reading: Reading,
+}
+
+/// The versions that a renewal requires when it replaces an unreadable or deleted `lease`.
+#[derive(Debug, Clone, Copy)]
+struct Replacement {
+    /// `None` if the node was deleted.
+    lease_version: Option<i32>,
+    topology_version: i32,
 }
 
 /// Why the renewal reads the node.
@@ -104,27 +123,20 @@ impl Renew {
         agent_update: Option<Op>,
         now: Moment,
     ) -> Step<Self> {
-        let Wanted {
-            writes_enabled,
-            pause,
-            failsafe_window,
-            topology,
-            watermark_limit,
-        } = wanted;
-        let (pause, reading, replacing, sent) = (pause.cloned(), Reading::EarlierWrite, None, now);
         let renew = Self {
             connection,
-            writes_enabled,
-            pause,
-            failsafe_window,
-            topology,
-            replacing,
+            writes_enabled: wanted.writes_enabled,
+            pause: wanted.pause.cloned(),
+            failsafe_window: wanted.failsafe_window,
+            topology: wanted.topology,
+            replacing: None,
             watermark,
-            watermark_limit: watermark_limit.cloned(),
+            watermark_limit: wanted.watermark_limit.cloned(),
             agent_update,
-            sent,
-            reading,
+            sent: now,
+            reading: Reading::EarlierWrite,
         };
+
         if keeper.has_pending() {
             Step::Read(renew)
         } else {
@@ -132,93 +144,168 @@ impl Renew {
         }
     }
 
+    /// Asks the driver to execute the renewal, provided that we hold the lease in the current session.
     fn send(self, keeper: &mut Keeper, now: Moment) -> Step<Self> {
         let Some(last) = keeper.confirmed() else {
             return Step::Done(Renewal::NotHeld);
         };
         if last.session != self.connection.session {
             // Another session owns `master` (`docs/internals/hazards.md#1-stale-renewal`).
-            return Step::Read(Self {
-                reading: Reading::Takeover,
-                ..self
-            });
+            return self.read(Reading::Takeover);
         }
+
         // Count from before the call. Other agents may start their wait before the response arrives.
         let record = Lease {
             sent: keeper.stamp(now),
             ..self.next_record(&last.record, now)
         };
-        let version = self.replacing.map_or(Some(last.version), |(version, _)| version);
-        let (write, version) = match version {
-            Some(version) => (
-                Op::Set(Path::Lease, Record::Lease(record.clone()), version),
-                version + 1,
-            ),
-            None => (Op::Create(Path::Lease, Record::Lease(record.clone())), 0),
+        let expected_version = match self.replacing {
+            Some(replacement) => replacement.lease_version,
+            None => Some(last.version),
         };
-        let mut ops = vec![Op::Check(Path::Master, MASTER_VERSION), write];
-        ops.extend(self.replacing.map(|(_, topology)| Op::Check(Path::Topology, topology)));
-        ops.extend(self.agent_update.clone());
+
+        let mut ops = vec![
+            Op::Check(Path::Master, MASTER_VERSION),
+            Op::put(Path::Lease, Record::Lease(record.clone()), expected_version),
+        ];
+        if let Some(replacement) = self.replacing {
+            ops.push(Op::Check(Path::Topology, replacement.topology_version));
+        }
+        if let Some(agent_update) = &self.agent_update {
+            ops.push(agent_update.clone());
+        }
+
         let attempt = Attempt {
             record,
             sent: now,
-            version,
+            version: expected_version.map_or(0, |version| version + 1),
             session: last.session,
         };
         keeper.begin(attempt);
         Step::Write(Self { sent: now, ..self }, ops)
     }
 
-    /// Replaces an unreadable or deleted node. It no longer shows whether another member has claimed the role, but
-    /// every claim begins an epoch.
-    fn replace(self, keeper: &mut Keeper, node: Option<&LeaseNode>, now: Moment) -> Step<Self> {
-        let (epoch, why) = (keeper.confirmed().map(|last| last.record.epoch), describe_loss(node));
-        match self
-            .topology
-            .filter(|(current, _)| Some(*current) == epoch && self.replacing.is_none())
-        {
-            Some((_, topology)) => {
-                keeper.report(Event::Replacing(why));
-                Self {
-                    replacing: Some((node.map(|node| node.version), topology)),
-                    ..self
-                }
-                .send(keeper, now)
-            }
-            None if node.is_some() => Step::Done(Renewal::NotDone { why }),
-            // The other members do not wait for a lease that they cannot see.
-            None => {
-                keeper.lose(why.clone());
-                Step::Done(Renewal::Lost { why })
-            }
+    /// Asks the driver to read `lease`, and remembers why.
+    fn read(self, reading: Reading) -> Step<Self> {
+        Step::Read(Self { reading, ..self })
+    }
+
+    /// Ends the renewal successfully.
+    fn renewed(&self, now: Moment) -> Step<Self> {
+        let took = now.since(self.sent);
+        Step::Done(Renewal::Renewed { took })
+    }
+
+    /// Ends the renewal by giving up the local lease.
+    fn lose_lease(keeper: &mut Keeper, why: Message) -> Step<Self> {
+        keeper.lose(why.clone());
+        Step::Done(Renewal::Lost { why })
+    }
+
+    /// Ends a renewal that was not sent because an earlier session owns `master`. The lease is lost if `node` shows
+    /// that someone else has written it.
+    fn check_for_takeover(keeper: &mut Keeper, node: Option<&LeaseNode>) -> Step<Self> {
+        // A missing node is no takeover (`docs/internals/hazards.md#32-empty-ensemble`).
+        let Some(node) = node else {
+            return Step::Done(Renewal::OtherSession);
+        };
+
+        let is_our_last_write = keeper
+            .confirmed()
+            .is_some_and(|last| node.is(&last.record, last.version));
+        if is_our_last_write {
+            Step::Done(Renewal::OtherSession)
+        } else {
+            Self::lose_lease(keeper, describe_loss(Some(node)))
         }
     }
 
+    /// Continues after ZooKeeper has rejected the transaction because of its operation on `path`.
+    fn on_rejected(mut self, keeper: &mut Keeper, path: Path, refusal: Refusal, now: Moment) -> Step<Self> {
+        // The agent record must not cost the lease. Recreate it if it was deleted, or else leave it out.
+        if matches!(path, Path::Agent(_)) {
+            keeper.report(Event::AgentRecordRejected(refusal.message()));
+            self.agent_update = match self.agent_update.take() {
+                Some(Op::Set(path, record, _)) if refusal == Refusal::NoNode => Some(Op::Create(path, record)),
+                _ => None,
+            };
+            return self.send(keeper, now);
+        }
+
+        if path == Path::Lease && matches!(refusal, Refusal::BadVersion | Refusal::NoNode) {
+            keeper.discard();
+            return self.read(Reading::Conflict);
+        }
+
+        let why = refusal.message().context(format!("{}/{path}", keeper.directory()));
+        let is_master_deleted = refusal == Refusal::NoNode && path != Path::Topology;
+        if is_master_deleted {
+            return Self::lose_lease(keeper, why);
+        }
+
+        // No agent rewrites `master`, so another version of it is no takeover. The controller recreates it.
+        keeper.discard();
+        Step::Done(Renewal::NotDone { why })
+    }
+
+    /// Tries once to replace an unreadable or deleted `lease`, provided that `topology` is still in our epoch. The node
+    /// no longer shows whether another member has claimed the role, but every claim begins an epoch.
+    fn replace(mut self, keeper: &mut Keeper, node: Option<&LeaseNode>, now: Moment) -> Step<Self> {
+        let why = describe_loss(node);
+
+        if self.replacing.is_none()
+            && let Some((topology_epoch, topology_version)) = self.topology
+            && keeper
+                .confirmed()
+                .is_some_and(|last| last.record.epoch == topology_epoch)
+        {
+            keeper.report(Event::Replacing(why));
+            self.replacing = Some(Replacement {
+                lease_version: node.map(|node| node.version),
+                topology_version,
+            });
+            return self.send(keeper, now);
+        }
+
+        if node.is_none() {
+            // The other members do not wait for a lease that they cannot see.
+            return Self::lose_lease(keeper, why);
+        }
+        Step::Done(Renewal::NotDone { why })
+    }
+
+    /// Returns the record that follows `last`. The caller sets its send time.
     fn next_record(&self, last: &Lease, now: Moment) -> Lease {
         // The granted timeout can change with `session_timeout` or the ensemble's limits.
         let granted = self.connection.granted;
-        let ttl = self
-            .pause
-            .as_ref()
-            .map_or(granted, |pause| pause.until.until(now).max(granted));
+        let ttl = match &self.pause {
+            Some(pause) => {
+                let rest_of_pause = pause.until.until(now);
+                rest_of_pause.max(granted)
+            }
+            None => granted,
+        };
+
         let failsafe_window_ms = match self.failsafe_window.map(milliseconds) {
             None => last.failsafe_window_ms,
             Some(wanted) if last.writes_enabled => wanted,
             // The previous holder may still be in failsafe mode, and our successor must wait for that too.
             Some(wanted) => wanted.max(last.failsafe_window_ms),
         };
+
         // Earlier acknowledgements still count, even if this process has seen no heartbeat yet.
-        let watermark = last.watermark.union(&self.watermark);
+        let mut watermark = last.watermark.union(&self.watermark);
+        if let Some(limit) = &self.watermark_limit {
+            watermark = watermark.intersection(limit);
+        }
+
         Lease {
             sequence: last.sequence + 1,
             ttl_ms: milliseconds(ttl).min(Lease::FOREVER_MS),
             failsafe_window_ms,
             // Never clear `writes_enabled`: the request may predate the acquisition.
             writes_enabled: last.writes_enabled || self.writes_enabled,
-            watermark: self
-                .watermark_limit
-                .iter()
-                .fold(watermark, |all, limit| all.intersection(limit)),
+            watermark,
             paused: self.pause.as_ref().map(|pause| pause.operation.clone()),
             ..last.clone()
         }
@@ -229,95 +316,54 @@ impl Operation for Renew {
     type Output = Renewal;
 
     fn on_read(self, keeper: &mut Keeper, result: ReadResult, now: Moment) -> Step<Self> {
-        Step::Done(match (&self.reading, result) {
-            (Reading::OwnWrite(why), Err(_)) => Renewal::Unknown { why: why.clone() },
-            (_, Err(why)) => Renewal::Unknown { why },
-            (Reading::EarlierWrite, Ok(node)) => match keeper.resolve(node.as_ref()) {
-                Resolved::Lost(why) => Renewal::Lost { why },
-                Resolved::Acquired | Resolved::Applied | Resolved::NotApplied => return self.send(keeper, now),
+        let node = match result {
+            Ok(node) => node,
+            Err(read_error) => {
+                let why = match self.reading {
+                    Reading::OwnWrite(write_error) => write_error,
+                    _ => read_error,
+                };
+                return Step::Done(Renewal::Unknown { why });
+            }
+        };
+        let node = node.as_ref();
+
+        match &self.reading {
+            Reading::EarlierWrite => match keeper.resolve(node) {
+                Resolved::Acquired | Resolved::Applied | Resolved::NotApplied => self.send(keeper, now),
+                Resolved::Lost(why) => Step::Done(Renewal::Lost { why }),
             },
-            // A missing node is no takeover (`docs/internals/hazards.md#32-empty-ensemble`).
-            (Reading::Takeover, Ok(None)) => Renewal::OtherSession,
-            (Reading::Takeover, Ok(Some(node)))
-                if keeper
-                    .confirmed()
-                    .is_some_and(|last| node.is(&last.record, last.version)) =>
-            {
-                Renewal::OtherSession
-            }
-            (Reading::Conflict, Ok(node)) if node.as_ref().is_none_or(|node| node.record.is_err()) => {
-                return self.replace(keeper, node.as_ref(), now);
-            }
-            (Reading::Takeover | Reading::Conflict, Ok(node)) => {
-                let why = describe_loss(node.as_ref());
-                keeper.lose(why.clone());
-                Renewal::Lost { why }
-            }
-            (Reading::OwnWrite(why), Ok(node)) => match keeper.resolve(node.as_ref()) {
-                Resolved::Acquired | Resolved::Applied => Renewal::Renewed {
-                    took: now.since(self.sent),
-                },
-                Resolved::NotApplied => Renewal::NotDone {
-                    why: why.clone().context("the renewal was not applied"),
-                },
-                Resolved::Lost(why) => Renewal::Lost { why },
+            Reading::OwnWrite(write_error) => match keeper.resolve(node) {
+                Resolved::Acquired | Resolved::Applied => self.renewed(now),
+                Resolved::NotApplied => Step::Done(Renewal::NotDone {
+                    why: write_error.clone().context("the renewal was not applied"),
+                }),
+                Resolved::Lost(why) => Step::Done(Renewal::Lost { why }),
             },
-        })
+            Reading::Takeover => Self::check_for_takeover(keeper, node),
+            Reading::Conflict => {
+                let is_deleted_or_unreadable = node.is_none_or(|node| node.record.is_err());
+                if is_deleted_or_unreadable {
+                    self.replace(keeper, node, now)
+                } else {
+                    Self::lose_lease(keeper, describe_loss(node))
+                }
+            }
+        }
     }
 
-    fn on_write(mut self, keeper: &mut Keeper, outcome: Outcome, now: Moment) -> Step<Self> {
-        Step::Done(match outcome {
+    fn on_write(self, keeper: &mut Keeper, outcome: Outcome, now: Moment) -> Step<Self> {
+        match outcome {
             Outcome::Done { .. } => {
                 keeper.confirm();
-                Renewal::Renewed {
-                    took: now.since(self.sent),
-                }
+                self.renewed(now)
             }
-            // The agent record must not cost the lease. Recreate it if it was deleted, or else leave it out.
-            Outcome::Rejected {
-                path: Path::Agent(_),
-                why,
-                ..
-            } => {
-                keeper.report(Event::AgentRecordRejected(why.message()));
-                self.agent_update = match (self.agent_update.take(), why) {
-                    (Some(Op::Set(path, record, _)), Refusal::NoNode) => Some(Op::Create(path, record)),
-                    _ => None,
-                };
-                return self.send(keeper, now);
-            }
-            Outcome::Rejected {
-                path: Path::Lease,
-                why: Refusal::BadVersion | Refusal::NoNode,
-                ..
-            } => {
-                keeper.discard();
-                return Step::Read(Self {
-                    reading: Reading::Conflict,
-                    ..self
-                });
-            }
-            // No agent rewrites `master`, so another version of it is no takeover. The controller recreates it.
-            Outcome::Rejected { path, why: refusal, .. } => {
-                let why = refusal.message().context(format!("{}/{path}", keeper.directory()));
-                if refusal == Refusal::NoNode && path != Path::Topology {
-                    keeper.lose(why.clone());
-                    Renewal::Lost { why }
-                } else {
-                    keeper.discard();
-                    Renewal::NotDone { why }
-                }
-            }
+            Outcome::Rejected { path, why, .. } => self.on_rejected(keeper, path, why, now),
             Outcome::NotDone { why } => {
                 keeper.discard();
-                Renewal::NotDone { why }
+                Step::Done(Renewal::NotDone { why })
             }
-            Outcome::Unknown { why } => {
-                return Step::Read(Self {
-                    reading: Reading::OwnWrite(why),
-                    ..self
-                });
-            }
-        })
+            Outcome::Unknown { why } => self.read(Reading::OwnWrite(why)),
+        }
     }
 }

@@ -61,7 +61,10 @@ impl Schedule {
     /// Requests a renewal if the session is new, so that the agent registers immediately. Decisions wait for that, and
     /// after a restart the lease could expire within one interval.
     pub fn on_session(&mut self, session: i64) {
-        self.requested |= std::mem::replace(&mut self.session, session) != session;
+        if session != self.session {
+            self.session = session;
+            self.requested = true;
+        }
     }
 
     /// Returns when to call [`Schedule::start`] again, if there is no request before.
@@ -82,11 +85,13 @@ impl Schedule {
             }
             State::Idle if now >= self.next_periodic => {
                 let is_late = now > self.next_periodic + TIMER_SLACK;
-                self.next_periodic = if is_late { now } else { self.next_periodic } + self.interval;
+                let interval_start = if is_late { now } else { self.next_periodic };
+                self.next_periodic = interval_start + self.interval;
                 Trigger::Interval
             }
             State::Idle | State::Running(_) | State::RetryAt(_) => return None,
         };
+
         self.state = State::Running(trigger);
         Some(trigger)
     }

@@ -21,6 +21,7 @@ pub struct ApplyRate {
     per_second: Option<u64>,
 }
 
+/// How many transactions the server had received and executed at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Sample {
     at: Moment,
@@ -34,23 +35,42 @@ impl ApplyRate {
         if self.last.is_some_and(|last| at < last.at + SAMPLE_INTERVAL) {
             return;
         }
-        let (received, executed) = (facts.received().count(), facts.executed.count());
-        let Some(last) = self.last.replace(Sample { at, received, executed }) else {
-            return;
+
+        let current = Sample {
+            at,
+            received: facts.received().count(),
+            executed: facts.executed.count(),
         };
-        let (applied, backlog) = (
-            executed.saturating_sub(last.executed),
-            received.saturating_sub(executed),
-        );
-        let rate = (applied as f64 / at.since(last.at).as_secs_f64()).ceil() as u64;
-        self.per_second = match self.per_second {
-            // It may have been idle. The sample is then a lower bound, which helps only if it covers a large backlog.
-            _ if executed >= last.received => (FAR..=applied).contains(&backlog).then_some(rate),
-            // It has resumed at some point in the interval.
-            Some(0) if rate > 0 && backlog >= FAR => None,
-            Some(earlier) if earlier > 0 && rate > 0 => Some(earlier.saturating_mul(3).saturating_add(rate) / 4),
-            _ => Some(rate),
-        };
+        if let Some(previous) = self.last {
+            self.per_second = self.estimate(previous, current);
+        }
+        self.last = Some(current);
+    }
+
+    /// Returns the rate after the interval between two samples, or `None` if it does not show the applier's speed.
+    fn estimate(&self, previous: Sample, current: Sample) -> Option<u64> {
+        let applied = current.executed.saturating_sub(previous.executed);
+        let backlog = current.received.saturating_sub(current.executed);
+        let elapsed = current.at.since(previous.at);
+        let rate = (applied as f64 / elapsed.as_secs_f64()).ceil() as u64;
+
+        let may_have_been_idle = current.executed >= previous.received;
+        if may_have_been_idle {
+            // The rate is only a lower bound, which helps only if it covers a large backlog.
+            let covers_large_backlog = backlog >= FAR && applied >= backlog;
+            return covers_large_backlog.then_some(rate);
+        }
+        if rate == 0 {
+            return Some(0);
+        }
+
+        match self.per_second {
+            // The applier has resumed at an unknown point in the interval.
+            Some(0) if backlog >= FAR => None,
+            Some(0) | None => Some(rate),
+            // A moving average, in which the new sample counts for a quarter.
+            Some(earlier) => Some(earlier.saturating_mul(3).saturating_add(rate) / 4),
+        }
     }
 
     /// Returns transactions per second over the last few seconds. `None` if the applier keeps up or has just resumed.
@@ -64,6 +84,7 @@ impl ApplyRate {
 /// The work that a server must finish before it can be promoted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Backlog {
+    /// The number of transactions that it has yet to apply.
     pub transactions: u64,
     /// See [`ApplyRate::per_second`].
     pub rate: Option<u64>,
@@ -78,7 +99,7 @@ impl Backlog {
         }
     }
 
-    /// Returns the time to apply it at the current rate, or `None` if that is unknown.
+    /// Returns the time to apply the backlog at the current rate, or `None` if that is unknown.
     pub(crate) fn duration(self) -> Option<Duration> {
         let is_negligible = self.transactions == 0 || (self.rate.is_none() && self.transactions < FAR);
         if is_negligible {
@@ -88,19 +109,19 @@ impl Backlog {
         }
     }
 
+    /// Returns the time to apply the backlog at the measured rate, or `None` if the rate is unknown or 0.
     fn measured_duration(self) -> Option<Duration> {
-        self.transactions
-            .saturating_mul(1000)
-            .checked_div(self.rate?)
-            .map(Duration::from_millis)
+        let per_second = self.rate?;
+        let millis = self.transactions.saturating_mul(1000).checked_div(per_second)?;
+        Some(Duration::from_millis(millis))
     }
 
-    /// Returns a key that sorts the first to finish first. It is coarse, so that transactions in flight do not count.
+    /// Returns a sort key: the backlog that ends soonest comes first, and ties go to the smaller one. The key is
+    /// coarse, so that transactions in flight do not count.
     pub(crate) fn order(self) -> (u64, u64) {
-        (
-            self.duration().map_or(u64::MAX, |duration| duration.as_secs()),
-            self.transactions / FAR,
-        )
+        let seconds = self.duration().map_or(u64::MAX, |duration| duration.as_secs());
+        let coarse_size = self.transactions / FAR;
+        (seconds, coarse_size)
     }
 
     /// Returns whether this has far fewer transactions than `other`.
@@ -111,9 +132,13 @@ impl Backlog {
     /// Returns whether this ends sooner than `other`, by more than the noise in the rates. Without both rates, compares
     /// the sizes.
     pub(crate) fn ends_well_before(self, other: Self) -> bool {
-        match self.duration().zip(other.measured_duration()) {
-            Some((own, others)) => own + own / 10 + Duration::from_secs(1) < others,
-            None => self.is_far_smaller(other),
+        if let Some(duration) = self.duration()
+            && let Some(other_duration) = other.measured_duration()
+        {
+            let noise = duration / 10 + Duration::from_secs(1);
+            return duration + noise < other_duration;
         }
+
+        self.is_far_smaller(other)
     }
 }

@@ -36,41 +36,41 @@ impl From<DurationError> for Message {
 /// # Errors
 /// [`DurationError`] for a missing or unknown unit, a fraction, a sign, or more than 64 bits of milliseconds.
 pub fn parse(text: &str) -> Result<Duration, DurationError> {
-    let error = |what: &str, hint: String| {
-        Err(DurationError {
-            what: format!("`{text}` {what}"),
-            hint,
-        })
+    let invalid = |what: &str, hint: &str| DurationError {
+        what: format!("`{text}` {what}"),
+        hint: hint.to_owned(),
     };
-    let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (digits, unit) = text.split_at(split);
-    if digits.is_empty() || unit.starts_with(['.', ',']) {
-        return error(
+
+    let unit_start = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
+    let (digits, unit) = text.split_at(unit_start);
+    let is_fraction = unit.starts_with(['.', ',']);
+    if digits.is_empty() || is_fraction {
+        return Err(invalid(
             "is not a duration",
-            "use a whole number with a unit: 500ms, 3s, 2m or 1h".into(),
-        );
+            "use a whole number with a unit: 500ms, 3s, 2m or 1h",
+        ));
     }
+
     if unit.is_empty() {
-        return if digits.bytes().all(|b| b == b'0') {
-            Ok(Duration::ZERO)
-        } else {
-            error("has no unit", format!("write {text}s or {text}ms (units: ms, s, m, h)"))
-        };
+        let is_zero = digits.bytes().all(|digit| digit == b'0');
+        if is_zero {
+            return Ok(Duration::ZERO);
+        }
+        let hint = format!("write {text}s or {text}ms (units: ms, s, m, h)");
+        return Err(invalid("has no unit", &hint));
     }
-    let Some((_, length)) = UNITS.iter().find(|(name, _)| *name == unit.trim_start()) else {
-        return error(
+
+    let Some((_, unit_ms)) = UNITS.iter().find(|(name, _)| *name == unit.trim_start()) else {
+        return Err(invalid(
             "has an unknown unit",
-            "use one of ms, s, m, h, for example 500ms".into(),
-        );
+            "use one of ms, s, m, h, for example 500ms",
+        ));
     };
-    match digits
-        .parse::<u64>()
-        .ok()
-        .and_then(|number| number.checked_mul(*length))
-    {
-        Some(ms) => Ok(Duration::from_millis(ms)),
-        None => error("is too long", "use a smaller number".into()),
-    }
+
+    let too_long = || invalid("is too long", "use a smaller number");
+    let count: u64 = digits.parse().map_err(|_| too_long())?;
+    let ms = count.checked_mul(*unit_ms).ok_or_else(too_long)?;
+    Ok(Duration::from_millis(ms))
 }
 
 /// Formats a duration in the syntax of [`parse`], truncated to milliseconds.
@@ -80,14 +80,16 @@ pub fn written(duration: Duration) -> String {
     if ms == 0 {
         return "0s".to_owned();
     }
-    // `60s` reads better than `1m`, so use minutes and hours only for two or more.
-    match UNITS
-        .iter()
-        .find(|(_, length)| ms.is_multiple_of(*length) && (*length <= 1000 || ms / length >= 2))
-    {
-        Some((unit, length)) => format!("{}{unit}", ms / length),
-        None => format!("{ms}ms"),
+
+    for (unit, unit_ms) in UNITS {
+        let count = ms / unit_ms;
+        // `60s` reads better than `1m`, so use minutes and hours only for two or more.
+        let reads_well = unit_ms <= 1000 || count >= 2;
+        if ms.is_multiple_of(unit_ms) && reads_well {
+            return format!("{count}{unit}");
+        }
     }
+    format!("{ms}ms")
 }
 
 /// Returns whether the rest of a lease stands for an indefinite pause.

@@ -123,15 +123,19 @@ impl ServerFacts {
     #[must_use]
     pub(crate) fn lag(&self, age: Duration, interval: Duration) -> Option<Duration> {
         const JITTER: Duration = Duration::from_millis(500);
-        let (channel, heartbeat_age) = (self.channel.as_ref()?, self.heartbeat_age?);
-        let is_idle = channel.io == IoThread::Yes && channel.sql_running && self.executed.contains(&channel.retrieved);
+
+        let channel = self.channel.as_ref()?;
+        let heartbeat_age = self.heartbeat_age?;
+
+        let is_replicating = channel.io == IoThread::Yes && channel.sql_running;
+        let is_idle = is_replicating && self.executed.contains(&channel.retrieved);
         // A replica that is cut off looks idle too, but its next heartbeat or reading becomes overdue.
         let is_recent = heartbeat_age.max(age) <= interval + JITTER;
-        Some(if is_idle && is_recent {
-            Duration::ZERO
-        } else {
-            heartbeat_age + age
-        })
+        if is_idle && is_recent {
+            return Some(Duration::ZERO);
+        }
+
+        Some(heartbeat_age + age)
     }
 }
 
@@ -199,6 +203,7 @@ pub enum IoState {
     Writing,
     /// That write has found the disk full.
     AwaitingDiskSpace,
+    /// Any other state, or the thread is not running.
     #[default]
     Other,
 }
@@ -259,8 +264,8 @@ pub struct SemiSyncSource {
     pub on: bool,
     /// `wait_for_replica_count`.
     pub count: u32,
-    /// Commits wait before the engine commit, without a timeout, even if no replica is connected or the binary log fails
-    /// (`docs/internals/hazards.md#9-semi-sync-fallback`).
+    /// Commits wait before the engine commit, without a timeout, even if no replica is connected or the binary log
+    /// fails (`docs/internals/hazards.md#9-semi-sync-fallback`).
     pub strict: bool,
 }
 
@@ -346,30 +351,41 @@ impl ServerFiles {
         data_path: &str,
         temp_path: &str,
     ) -> Option<Self> {
-        let below = |folder: &str, name: &str| {
-            if name.starts_with('/') {
-                name.to_owned()
-            } else {
-                format!("{}/{name}", folder.trim_end_matches('/'))
-            }
+        let uses_raw_device = data_path.contains("raw");
+        if !datadir.starts_with('/') || index.is_empty() || uses_raw_device {
+            return None;
+        }
+
+        let innodb_home = match data_home {
+            None | Some("") => datadir.to_owned(),
+            Some(home) => resolve_path(datadir, home),
         };
-        let home = data_home
-            .filter(|home| !home.is_empty())
-            .map_or_else(|| datadir.to_owned(), |home| below(datadir, home));
-        // A semicolon-separated list of `name:size[:autoextend[:max:size]]`.
-        let first = |path: &str| {
-            let name = path.split(';').next()?.split(':').next()?.trim();
-            (!name.is_empty()).then(|| below(&home, name))
-        };
-        let known = datadir.starts_with('/') && !index.is_empty() && !data_path.contains("raw");
-        let files = Self {
+        let system_file = first_data_file(data_path)?;
+        let temporary_file = first_data_file(temp_path)?;
+
+        Some(Self {
             datadir: datadir.to_owned(),
-            index: below(datadir, index),
-            relay: below(datadir, relay),
-            system: first(data_path)?,
-            temporary: first(temp_path)?,
+            index: resolve_path(datadir, index),
+            relay: resolve_path(datadir, relay),
+            system: resolve_path(&innodb_home, system_file),
+            temporary: resolve_path(&innodb_home, temporary_file),
             ..Self::default()
-        };
-        known.then_some(files)
+        })
     }
+}
+
+/// Returns `name` if it is an absolute path, or else its path within `directory`.
+fn resolve_path(directory: &str, name: &str) -> String {
+    if name.starts_with('/') {
+        name.to_owned()
+    } else {
+        format!("{}/{name}", directory.trim_end_matches('/'))
+    }
+}
+
+/// Returns the first name in a semicolon-separated list of `name:size[:autoextend[:max:size]]`, unless it is empty.
+fn first_data_file(list: &str) -> Option<&str> {
+    let first_entry = list.split(';').next()?;
+    let name = first_entry.split(':').next()?.trim();
+    if name.is_empty() { None } else { Some(name) }
 }

@@ -43,7 +43,10 @@ impl FenceStatus {
 
     /// Records whether the server is contained. Only the fencing task, which keeps proving it, may call this.
     pub fn set_contained(&mut self, reason: Option<Reason>, now: Moment) {
-        (self.contained, self.contained_at) = (reason, reason.map(|_| now).or(self.contained_at));
+        self.contained = reason;
+        if reason.is_some() {
+            self.contained_at = Some(now);
+        }
     }
 
     /// Returns when a fence last completed or contained the server, even if it was lifted.
@@ -75,25 +78,32 @@ impl FenceStatus {
     /// Records that a fence, a switchover or a failed `EnableWrites` may leave the server read-only. That counts as
     /// ours, even if the fence turns out to be unnecessary. Without a `reason`, that of a fence in progress remains.
     pub fn begin(&mut self, reason: Option<Reason>, now: Moment) {
-        (self.begun_at, self.begun_for) = (Some(now), reason.or(self.begun_for()));
+        self.begun_for = reason.or(self.begun_for());
+        self.begun_at = Some(now);
     }
 
     /// Records that a fence completed at `at`, leaving the server read-only or dead.
     pub(crate) fn complete(&mut self, reason: Reason, at: Moment) {
-        (self.completed, self.completed_at) = (Some(reason), self.completed_at.max(Some(at)));
+        self.completed = Some(reason);
+        self.completed_at = self.completed_at.max(Some(at));
     }
 
     /// Records that a switchover has disabled writes. Leaves [`Self::completed_at`] unchanged, because that action
     /// returns the final GTID set itself.
     pub fn complete_for_switchover(&mut self) {
-        (self.completed, self.begun_at) = (Some(Reason::Switchover), None);
+        self.completed = Some(Reason::Switchover);
+        self.begun_at = None;
     }
 
     /// Clears earlier fences after an action that started at `started` has made the server writable or a replica.
     pub fn lift(&mut self, started: Moment) {
         self.lifted_at = self.lifted_at.max(Some(started)); // case 1
-        if self.completed_at.is_none_or(|at| at <= started) {
-            (self.completed, self.begun_at) = (None, None); // case 10
+
+        // A fence that completed after the action started still applies (case 10).
+        let fenced_since = self.completed_at.is_some_and(|at| at > started);
+        if !fenced_since {
+            self.completed = None;
+            self.begun_at = None;
         }
     }
 
@@ -101,6 +111,10 @@ impl FenceStatus {
     pub(crate) fn observe_writable(&mut self, asked: Moment) {
         self.lifted_at = self.lifted_at.max(Some(asked)); // case 2
         self.completed = None; // case 3
-        self.begun_at = self.begun_at.filter(|at| *at >= asked); // case 9
+
+        // The reading says nothing about a fence that began after it started (case 9).
+        if self.begun_at.is_some_and(|at| at < asked) {
+            self.begun_at = None;
+        }
     }
 }

@@ -34,32 +34,42 @@ pub struct FilteredData {
 }
 
 impl FilteredData {
-    /// Returns the updated mark after a reading.
+    /// Returns the mark after the reading `facts`, given the `known` one. `None` means that the server is not marked.
     #[must_use]
     pub fn after(known: Option<Self>, facts: &ServerFacts) -> Option<Self> {
+        // A mark for another `server_uuid` describes data that has been replaced.
+        let mut filters = known
+            .filter(|mark| mark.uuid.is_empty() || mark.uuid == facts.server_uuid)
+            .map(|mark| mark.filters);
+
         // A filter drops nothing while the applier is stopped.
-        let applies = facts
-            .channel
-            .as_ref()
-            .filter(|channel| channel.sql_running && !channel.filters.is_empty());
-        let known = known.filter(|known| known.uuid.is_empty() || known.uuid == facts.server_uuid);
-        let known = known.map(|known| Self {
-            uuid: facts.server_uuid.clone(),
-            ..known
-        });
-        let Some(current) = applies.map(|channel| channel.filters.join(", ")) else {
-            return known;
-        };
-        // Keep earlier filters: changing to the cluster's shared filters does not restore what they dropped.
-        let filters = match known {
-            Some(known) if format!(" | {} | ", known.filters).contains(&format!(" | {current} | ")) => known.filters,
-            Some(known) => format!("{} | {current}", known.filters),
-            None => current,
-        };
-        Some(Self {
+        if let Some(channel) = &facts.channel
+            && channel.sql_running
+            && !channel.filters.is_empty()
+        {
+            filters = Some(Self::add_filter_set(filters, channel.filters.join(", ")));
+        }
+
+        filters.map(|filters| Self {
             uuid: facts.server_uuid.clone(),
             filters,
         })
+    }
+
+    /// Appends `current` to the `earlier` sets of filters, unless it is one of them. Those are kept, because changing
+    /// to the cluster's shared filters does not restore what they dropped.
+    fn add_filter_set(earlier: Option<String>, current: String) -> String {
+        let Some(earlier) = earlier else {
+            return current;
+        };
+
+        // With separators on both sides, only a whole set matches.
+        let is_listed = format!(" | {earlier} | ").contains(&format!(" | {current} | "));
+        if is_listed {
+            earlier
+        } else {
+            format!("{earlier} | {current}")
+        }
     }
 
     /// Returns the state after `rejoin --data-complete`: only the filters still in effect are remembered.
@@ -78,7 +88,8 @@ impl FilteredData {
         format!("{} {}", self.uuid, self.filters)
     }
 
-    /// Parses the state file. A file that a full disk truncated after the UUID still marks the server.
+    /// Parses the state file, or returns `None` if it does not begin with a UUID. A file that a full disk truncated
+    /// after the UUID still marks the server.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (uuid, filters) = text.split_once(' ').unwrap_or((text, "unknown"));

@@ -47,16 +47,23 @@ impl HighWaterMark {
     pub(crate) fn observe(&mut self, facts: &mut ServerFacts, asked: Moment, now: Moment) -> Option<GtidSet> {
         let received = facts.received();
         let missing = self.gtids.subtract(&received);
-        let another = !self.uuid.is_empty() && self.uuid != facts.server_uuid;
+
+        let is_another_server = !self.uuid.is_empty() && self.uuid != facts.server_uuid;
         // Overlapping readings can arrive out of order. Only compare one that started after the last was applied.
-        let comparable = self.taken.is_none_or(|taken| asked > taken);
-        let lost = another || (comparable && !missing.is_empty());
-        self.gtids = if lost { received } else { self.gtids.union(&received) };
-        self.losses += u64::from(lost);
+        let is_comparable = self.taken.is_none_or(|taken| asked > taken);
+        let has_lost_data = is_another_server || (is_comparable && !missing.is_empty());
+
+        if has_lost_data {
+            self.gtids = received;
+            self.losses += 1;
+        } else {
+            self.gtids = self.gtids.union(&received);
+        }
         self.taken = Some(now);
         self.uuid.clone_from(&facts.server_uuid);
         facts.losses = self.losses;
-        lost.then_some(missing)
+
+        has_lost_data.then_some(missing)
     }
 
     /// Returns how many times the server has lost transactions.

@@ -125,9 +125,11 @@ pub struct CloneStatus {
 }
 
 impl CloneStatus {
-    /// Returns the start time. The agent's sessions use UTC.
+    /// Returns the start time, or `None` if the server reports none. The agent's sessions use UTC.
     pub(crate) fn began_at(&self) -> Option<Wall> {
-        Some(Wall(format!("{}Z", self.began.as_ref()?.replace(' ', "T"))))
+        let sql_timestamp = self.began.as_ref()?;
+        let rfc_3339 = format!("{}Z", sql_timestamp.replace(' ', "T"));
+        Some(Wall(rfc_3339))
     }
 }
 
@@ -173,7 +175,7 @@ pub struct CloneParams {
     pub attempt: u32,
     /// An earlier attempt has dropped data.
     pub dropped: bool,
-    /// What the gate needs to know. The executor asks it before the attempt.
+    /// The input to the data loss check ([`crate::recovery::gate`]), which the executor runs before the attempt.
     pub plan: ClonePlan,
 }
 
@@ -182,6 +184,7 @@ pub struct CloneParams {
 pub struct ClonePlan {
     /// The recipient's member name.
     pub name: String,
+    /// Where the data that the clone erases came from.
     pub recipient: Recipient,
     /// The `host:port` of the server whose rows the result must have: the primary, or a standby's source.
     pub primary: String,
@@ -210,31 +213,43 @@ pub enum Loss {
     NotCopied(Vec<TableName>),
     /// The donor is known to lack rows of the primary.
     DonorIncomplete {
+        /// The donor's member name.
         donor: String,
+        /// Where rows are missing. Each object is `schema` or `schema.table`.
         objects: Vec<String>,
     },
-    /// Each object is `schema` or `schema.table`.
+    /// The member may have the only copy of some rows.
     LastCopy {
+        /// The member whose data would be erased.
         member: String,
+        /// Where those rows are. Each object is `schema` or `schema.table`.
         objects: Vec<String>,
     },
+    /// The member has errant transactions that may have been acknowledged, and no complete copy of them was saved.
     UnsavedTransactions {
+        /// The member whose data would be erased.
         member: String,
+        /// The errant transactions that would be lost.
         gtids: GtidSet,
     },
-    /// It may have writes that its GTIDs do not show, and that the primary lacks.
+    /// The member may have writes that its GTIDs do not show, and that the primary lacks.
     UnloggedWrites {
+        /// The member whose data would be erased.
         member: String,
     },
     /// The member is down, and would be erased when it returns.
     Unknown {
+        /// The member whose data cannot be examined.
         member: String,
     },
 }
 
+/// A table's name, qualified by its schema.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TableName {
+    /// The schema's name, without quotes.
     pub schema: String,
+    /// The name within the schema, without quotes.
     pub table: String,
 }
 

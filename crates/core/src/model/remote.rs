@@ -19,9 +19,9 @@ pub struct RemoteView {
     pub error: Option<Message>,
     /// The link in the other cluster's `topology`. It may lead to a third cluster.
     pub link: Option<Link>,
-    /// The primary, the leader of a standby, or the outside server.
+    /// The other side's primary or standby leader, or the external source. `None` if there is no healthy one.
     pub head: Option<RemoteServer>,
-    /// Its `topology` and `agents`. Empty for an outside server.
+    /// The other cluster's `topology` and `agents`. Empty for an external source.
     pub cluster: Box<ClusterSnapshot>,
     /// The record of the agent of `head`.
     pub agent: Option<Box<Versioned<AgentRecord>>>,
@@ -51,18 +51,23 @@ pub struct RemoteServer {
 }
 
 impl RemoteServer {
+    /// Returns the server that `agent` reports, or `None` unless it reports a healthy one.
     pub(crate) fn of(agent: &AgentRecord) -> Option<Self> {
-        let server = agent.server.as_ref().filter(|server| server.healthy)?;
+        let server = agent.server.as_ref()?;
+        if !server.healthy {
+            return None;
+        }
+
+        let purged = match &server.rehearsals {
+            Some(rehearsals) => rehearsals.source.purged.clone(),
+            None => GtidSet::new(),
+        };
         Some(Self {
             address: agent.address.clone(),
             server_uuid: server.server_uuid.clone(),
             writable: server.writable,
             executed: server.executed.clone(),
-            purged: server
-                .rehearsals
-                .as_ref()
-                .map(|it| it.source.purged.clone())
-                .unwrap_or_default(),
+            purged,
             lag: server.lag_ms.map(Duration::from_millis),
         })
     }
@@ -74,26 +79,31 @@ impl RemoteView {
     /// # Errors
     /// The snapshot is stale, or has no `topology`.
     pub fn of_cluster(snapshot: &ClusterSnapshot, read_at: Moment) -> Result<Self, Message> {
-        let topology = snapshot.topology.record().filter(|_| snapshot.is_usable());
-        let topology = topology.ok_or("its topology is missing, or cannot be read")?;
-        let head = topology.primary.as_ref().and_then(|name| snapshot.agents.get(name));
-        let agents = || snapshot.agents.values().map(|node| &node.record);
+        let topology = match snapshot.topology.record() {
+            Some(topology) if snapshot.is_usable() => topology,
+            _ => return Err("its topology is missing, or cannot be read".into()),
+        };
+
+        let primary_agent = topology.primary.as_ref().and_then(|name| snapshot.agents.get(name));
+        let site_request = snapshot
+            .switchover
+            .record()
+            .filter(|request| request.site && request.epoch == topology.epoch);
+        let servers = snapshot
+            .agents
+            .values()
+            .filter_map(|agent| agent.record.server.as_ref());
+
         Ok(Self {
             read_at: Some(read_at),
             error: None,
             link: topology.link.clone(),
-            head: head.and_then(|node| RemoteServer::of(&node.record)),
+            head: primary_agent.and_then(|agent| RemoteServer::of(&agent.record)),
             cluster: Box::new(snapshot.clone()),
-            agent: head.cloned().map(Box::new),
-            request: snapshot
-                .switchover
-                .record()
-                .filter(|it| it.site && it.epoch == topology.epoch)
-                .cloned(),
+            agent: primary_agent.cloned().map(Box::new),
+            request: site_request.cloned(),
             addresses: topology.members.values().map(|member| member.address.clone()).collect(),
-            server_ids: agents()
-                .filter_map(|agent| Some(agent.server.as_ref()?.server_id))
-                .collect(),
+            server_ids: servers.map(|server| server.server_id).collect(),
         })
     }
 
@@ -103,13 +113,19 @@ impl RemoteView {
         self.link.as_ref().filter(|other| other.id == link.id)
     }
 
-    /// Returns the id of the other side's unfinished `standby promote` if `force`, or else of its site switchover.
+    /// Returns the operation id of the other side's unfinished request, if it has one of this kind. `force` selects a
+    /// `standby promote` rather than a site switchover.
     pub(crate) fn pending(&self, force: bool) -> Option<&String> {
-        let request = self.request.as_ref().filter(|request| request.force == force)?;
-        matches!(request.progress, Progress::Requested | Progress::Released).then_some(&request.operation)
+        let request = self.request.as_ref()?;
+        if request.force != force {
+            return None;
+        }
+
+        let is_unfinished = matches!(request.progress, Progress::Requested | Progress::Released);
+        is_unfinished.then_some(&request.operation)
     }
 
-    /// Returns the final set with which the other side offers the writes to our `link`.
+    /// Returns the final GTID set with which the other side hands over to our `link`, or `None` if it does not.
     pub(crate) fn offer(&self, link: &Link) -> Option<&GtidSet> {
         link.offer(self.counterpart(link)?)
     }

@@ -82,7 +82,10 @@ impl Returned {
     /// Returns when the action returned.
     #[must_use]
     pub fn at(&self) -> Moment {
-        self.result.as_ref().map_or_else(|failure| failure.at, |at| *at)
+        match &self.result {
+            Ok(at) => *at,
+            Err(failure) => failure.at,
+        }
     }
 }
 

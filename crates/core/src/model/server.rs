@@ -68,7 +68,7 @@ pub struct Server {
     pub scanning_no_ops: bool,
     /// Space on the disk that the server writes to, if known.
     pub disk_space: Option<DiskSpace>,
-    /// This primary has tried in vain to enable the old primary's scheduled events.
+    /// This primary has failed to enable the old primary's scheduled events.
     pub events_pending: bool,
     /// Why the server refuses new logins from the agent. Existing connections may still work.
     pub login_refused: Option<Message>,
@@ -84,7 +84,7 @@ pub struct Server {
     pub rotation: Option<Rotation>,
     /// The fingerprints of the secrets that the agent has loaded.
     pub fingerprints: BTreeSet<String>,
-    /// The same for the guard.
+    /// The fingerprints of the secrets that the guard has loaded.
     pub guard_fingerprints: BTreeSet<String>,
     /// What is wrong with mysqld's TLS certificate, if anything.
     pub certificate: Option<CertificateReport>,
@@ -140,27 +140,23 @@ impl Server {
 
     /// Records a heartbeat that has returned.
     pub fn record_heartbeat(&mut self, beat: Heartbeat) {
-        const EARLIER: usize = 4;
-        if let Some(previous) = self.heartbeat.replace(beat) {
-            self.earlier_heartbeats.insert(
-                0,
-                Heartbeat {
-                    executed: GtidSet::new(),
-                    ..previous
-                },
-            );
-            self.earlier_heartbeats.truncate(EARLIER);
+        const MAX_EARLIER_HEARTBEATS: usize = 4;
+
+        if let Some(mut previous) = self.heartbeat.replace(beat) {
+            previous.executed = GtidSet::new();
+            self.earlier_heartbeats.insert(0, previous);
+            self.earlier_heartbeats.truncate(MAX_EARLIER_HEARTBEATS);
         }
     }
 
     /// Records that `incarnation` is running, and forgets the termination of any other.
     pub fn found_incarnation(&mut self, incarnation: &str) {
-        if self
-            .termination
-            .as_ref()
-            .is_some_and(|end| end.incarnation != incarnation)
+        if let Some(termination) = &self.termination
+            && termination.incarnation != incarnation
         {
-            (self.termination, self.unit, self.start) = (None, None, Start::None);
+            self.termination = None;
+            self.unit = None;
+            self.start = Start::None;
         }
     }
 
@@ -263,7 +259,9 @@ pub struct DiskSpace {
 impl DiskSpace {
     /// Returns whether less is free than the extent by which InnoDB grows its files.
     pub fn is_full(&self) -> bool {
-        self.total > 0 && self.free < 1 << 20
+        const INNODB_EXTENT_BYTES: u64 = 1 << 20;
+
+        self.total > 0 && self.free < INNODB_EXTENT_BYTES
     }
 }
 
@@ -289,19 +287,12 @@ impl Examined {
     /// Returns the record for `agents/<name>`.
     #[must_use]
     pub(crate) fn record(&self) -> DivergenceRecord {
-        let Self {
-            verdict,
-            copy,
-            whole,
-            error,
-            ..
-        } = self.clone();
         DivergenceRecord {
-            unacknowledged: verdict.unacknowledged,
-            why: verdict.why.into(),
-            copy,
-            whole,
-            error,
+            unacknowledged: self.verdict.unacknowledged.clone(),
+            why: self.verdict.why.clone().into(),
+            copy: self.copy.clone(),
+            whole: self.whole,
+            error: self.error.clone(),
         }
     }
 
@@ -311,6 +302,7 @@ impl Examined {
         if self.heartbeats {
             return Message::new("the transactions are agent heartbeats and contain no client writes");
         }
+
         let Verdict { unacknowledged, why } = &self.verdict;
         let class = if unacknowledged == &self.extra {
             "the transactions were never acknowledged to a client".to_owned()

@@ -37,6 +37,7 @@ impl Window {
     const BAD_TO_BEGIN: usize = 4;
     const BAD_TO_CONTINUE: usize = 2;
 
+    /// Adds a sample, forgets the oldest one if the window is full, and updates the verdict.
     pub fn record(&mut self, is_bad: bool) {
         self.samples.push_front(is_bad);
         self.samples.truncate(Self::SAMPLES);
@@ -50,6 +51,7 @@ impl Window {
         self.is_bad = bad >= threshold;
     }
 
+    /// Returns whether enough of the recent samples were bad to report a fault.
     pub fn is_bad(&self) -> bool {
         self.is_bad
     }

@@ -14,12 +14,20 @@ use super::time::Moment;
 /// How many timed-out calls a renewal must survive (`docs/internals/protocol.md#lease`).
 const SLOW_CALLS: u32 = 3;
 
+/// Two clocks may drift apart by one part in this many. See [`drift`].
+const DRIFT_DIVISOR: u32 = 50;
+
 /// Returns the clock drift allowed between two hosts during a lease: 2% of the TTL.
 ///
 /// Crystals are off by about 0.01%. The rest allows for clocks that are being slewed.
 #[must_use]
 pub(crate) fn drift(session_timeout: Duration) -> Duration {
-    session_timeout / 50
+    session_timeout / DRIFT_DIVISOR
+}
+
+/// Returns the shortest period that leaves `usable` after its own [`drift`] is subtracted.
+fn including_drift(usable: Duration) -> Duration {
+    usable.saturating_mul(DRIFT_DIVISOR) / (DRIFT_DIVISOR - 1)
 }
 
 /// Returns how long the holder may use its lease after it *sent* the last confirmed renewal: T − drift.
@@ -46,16 +54,27 @@ pub fn failsafe_window(
     heartbeat_timeout: Duration,
     fencing_budget: Duration,
 ) -> Option<Duration> {
-    let needed = heartbeat_interval
-        .saturating_add(heartbeat_timeout.saturating_mul(2))
-        .saturating_add(fencing_budget);
-    // needed + P / 50 ≤ P, in whole hundredths of a second.
+    let needed = heartbeat_and_fence_time(heartbeat_interval, heartbeat_timeout, fencing_budget);
+
+    // Round up to hundredths of a second.
     let step = Duration::from_millis(10);
-    let steps = (needed.saturating_mul(50) / 49).as_nanos().div_ceil(step.as_nanos());
-    let least = step.saturating_mul(u32::try_from(steps).ok()?);
-    let wished = (least.saturating_mul(4) / 3).min(session_timeout / 2);
-    let length = Duration::from_millis(u64::try_from(least.max(wished).as_millis()).unwrap_or(u64::MAX));
-    (length <= session_timeout).then_some(length)
+    let steps = including_drift(needed).as_nanos().div_ceil(step.as_nanos());
+    let minimum = step.saturating_mul(u32::try_from(steps).ok()?);
+
+    let with_margin = (minimum.saturating_mul(4) / 3).min(session_timeout / 2);
+    let window_ms = minimum.max(with_margin).as_millis();
+    let window = Duration::from_millis(u64::try_from(window_ms).unwrap_or(u64::MAX));
+
+    let fits_into_ttl = window <= session_timeout;
+    fits_into_ttl.then_some(window)
+}
+
+/// Returns the time needed to await the next heartbeat's acknowledgement, and to fence if there is none. `timeout`
+/// applies twice: to the probe and to the heartbeat.
+fn heartbeat_and_fence_time(interval: Duration, timeout: Duration, fencing_budget: Duration) -> Duration {
+    interval
+        .saturating_add(timeout.saturating_mul(2))
+        .saturating_add(fencing_budget)
 }
 
 /// Returns the latest local time at which the holder can have sent `lease`. The wait for its expiry starts there.
@@ -72,17 +91,30 @@ pub fn failsafe_window(
 /// tight, and stays correct even if the holder's clock stopped in a paused virtual machine.
 #[must_use]
 pub fn sent_by(before: Option<&Versioned<Lease>>, lease: &Lease, reconnected: bool, seen_at: Moment) -> Moment {
-    let Some(before) = before else { return seen_at };
-    let (Some(earlier), Some(this)) = (&before.record.sent, &lease.sent) else {
-        return seen_at;
-    };
-    let one_process = before.record.name == lease.name && earlier.instance == this.instance;
-    if !reconnected || !one_process || this.at_us < earlier.at_us {
-        return seen_at;
+    if reconnected
+        && let Some(before) = before
+        && let Some(gap) = time_between_sends(&before.record, lease)
+    {
+        return seen_at.min(before.first_seen + gap + drift(gap));
     }
-    // Both are rounded down, so the real gap may be a microsecond longer.
-    let between = Duration::from_micros((this.at_us - earlier.at_us).saturating_add(1));
-    seen_at.min(before.first_seen + between + drift(between))
+
+    seen_at
+}
+
+/// Returns the longest time that can have passed between sending two versions of the lease, on the holder's clock.
+/// Returns `None` unless their timestamps show that one process sent both, in this order.
+fn time_between_sends(earlier: &Lease, later: &Lease) -> Option<Duration> {
+    let first = earlier.sent.as_ref()?;
+    let second = later.sent.as_ref()?;
+
+    let is_same_process = earlier.name == later.name && first.instance == second.instance;
+    if !is_same_process || second.at_us < first.at_us {
+        return None;
+    }
+
+    // Both timestamps are rounded down, so the real gap may be a microsecond longer.
+    let gap_us = (second.at_us - first.at_us).saturating_add(1);
+    Some(Duration::from_micros(gap_us))
 }
 
 /// Returns whether an agent has missed `reports` of its own reports, with `margin` for their delivery.
@@ -95,9 +127,11 @@ pub fn has_missed(agent: &Versioned<AgentRecord>, reports: u32, margin: Duration
 /// publish.
 #[must_use]
 pub fn observation_age(snapshot: &ClusterSnapshot) -> Duration {
-    let intervals = snapshot.agents.values().map(|agent| agent.record.intervals);
-    intervals
-        .map(|it| it.heartbeat() + it.renew())
+    snapshot
+        .agents
+        .values()
+        .map(|agent| agent.record.intervals)
+        .map(|intervals| intervals.heartbeat() + intervals.renew())
         .max()
         .unwrap_or_default()
 }
@@ -124,7 +158,7 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// `renew_interval + 3 × op_timeout + fencing.budget + drift`.
+    /// Returns the time that must fit into the lease TTL: `renew_interval + 3 × op_timeout + fencing.budget + drift`.
     #[must_use]
     pub fn sum(&self) -> Duration {
         self.without_drift().saturating_add(drift(self.session_timeout))
@@ -145,8 +179,7 @@ impl Timing {
     /// Returns the smallest session timeout that fits the other settings, rounded up to 100 ms.
     #[must_use]
     pub(crate) fn least_session_timeout(&self) -> Duration {
-        // sum ≤ T with drift = T / 50 means: the rest ≤ 49/50 T.
-        let least = self.without_drift().saturating_mul(50) / 49;
+        let least = including_drift(self.without_drift());
         let step = Duration::from_millis(100);
         let steps = least.as_nanos().div_ceil(step.as_nanos());
         step.saturating_mul(u32::try_from(steps).unwrap_or(u32::MAX))
@@ -155,15 +188,17 @@ impl Timing {
     /// Returns the largest `op_timeout` that fits, rounded down to 10 ms, or `None` if none does.
     #[must_use]
     pub(crate) fn largest_op_timeout(&self) -> Option<Duration> {
-        let room = lease_length(self.session_timeout)
+        let time_for_calls = lease_length(self.session_timeout)
             .checked_sub(self.renew_interval)?
             .checked_sub(self.fencing_budget)?;
+
         let step = Duration::from_millis(10);
-        let steps = (room / SLOW_CALLS).as_millis() / step.as_millis();
+        let steps = (time_for_calls / SLOW_CALLS).as_millis() / step.as_millis();
         let largest = step.saturating_mul(u32::try_from(steps).unwrap_or(u32::MAX));
         (!largest.is_zero()).then_some(largest)
     }
 
+    /// Returns [`Self::sum`] without the drift, which depends on the lease TTL.
     fn without_drift(&self) -> Duration {
         self.renew_interval
             .saturating_add(self.op_timeout.saturating_mul(SLOW_CALLS))
@@ -223,28 +258,21 @@ impl TimingError {
             }
             None => format!("{raise}, or lower zookeeper.renew_interval or fencing.budget"),
         };
-        let Timing {
-            session_timeout,
-            fencing_budget,
-            failsafe_heartbeat,
-            ..
-        } = self.timing;
-        match failsafe_heartbeat {
-            Some((interval, timeout))
-                if failsafe_window(session_timeout, interval, timeout, fencing_budget).is_none() =>
-            {
-                format!(
-                    "{fix}; failover.failsafe is unavailable unless heartbeat.interval + 2 × heartbeat.timeout + \
-                     fencing.budget (now {}) is also below 98% of the session timeout",
-                    seconds(
-                        interval
-                            .saturating_add(timeout.saturating_mul(2))
-                            .saturating_add(fencing_budget)
-                    )
-                )
-            }
-            _ => fix,
+
+        let Some((interval, timeout)) = self.timing.failsafe_heartbeat else {
+            return fix;
+        };
+        let fencing_budget = self.timing.fencing_budget;
+        let failsafe_fits = failsafe_window(self.timing.session_timeout, interval, timeout, fencing_budget).is_some();
+        if failsafe_fits {
+            return fix;
         }
+
+        format!(
+            "{fix}; failover.failsafe is unavailable unless heartbeat.interval + 2 × heartbeat.timeout + \
+             fencing.budget (now {}) is also below 98% of the session timeout",
+            seconds(heartbeat_and_fence_time(interval, timeout, fencing_budget))
+        )
     }
 }
 

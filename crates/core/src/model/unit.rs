@@ -1,6 +1,6 @@
 //! The state of mysqld's systemd unit (`mysql.service_unit`): which process we terminated, what systemd reports, and
-//! the result of a start. [`crate::recovery::restart`] has the rules and race conditions. `agent::effects::unit` does the
-//! I/O.
+//! the result of a start. [`crate::recovery::restart`] has the rules and race conditions. `agent::effects::unit` does
+//! the I/O.
 
 use serde::{Deserialize, Serialize};
 
@@ -36,13 +36,13 @@ impl Termination {
     }
 }
 
-/// The value of `key` in the lines that `systemctl show` prints.
+/// Returns the value of `key` in the `key=value` lines that `systemctl show` prints, or `None` if it is missing.
 #[must_use]
 pub fn property<'a>(text: &'a str, key: &str) -> Option<&'a str> {
-    let line = text
-        .lines()
-        .find_map(|line| line.split_once('=').filter(|(name, _)| *name == key));
-    line.map(|(_, value)| value.trim())
+    text.lines()
+        .filter_map(|line| line.split_once('='))
+        .find(|(name, _)| *name == key)
+        .map(|(_, value)| value.trim())
 }
 
 /// A unit's state as systemd reports it.
@@ -66,27 +66,30 @@ impl Unit {
     /// Parses the output of `systemctl show -p LoadState,ActiveState,SubState,Job`.
     #[must_use]
     pub fn of(text: &str) -> Self {
-        let value = |key| property(text, key).unwrap_or_default();
-        let (load, active, sub, job) = (
-            value("LoadState"),
-            value("ActiveState"),
-            value("SubState"),
-            value("Job"),
-        );
+        let active = property(text, "ActiveState").unwrap_or_default();
+        if active.is_empty() {
+            return Self::Unresponsive(format!("no ActiveState in '{}'", text.trim().replace('\n', " ")));
+        }
+
+        let load = property(text, "LoadState").unwrap_or_default();
+        if load != "loaded" {
+            return Self::Unusable(load.to_owned());
+        }
+
         // Do not override a pending job, especially a stop.
-        let waits = !matches!(job, "" | "0");
+        let job = property(text, "Job").unwrap_or_default();
+        let has_pending_job = !matches!(job, "" | "0");
+        if has_pending_job {
+            return Self::Busy(format!("{active}, job pending"));
+        }
+
+        let sub = property(text, "SubState").unwrap_or_default();
         match active {
-            "" => Self::Unresponsive(format!("no ActiveState in '{}'", text.trim().replace('\n', " "))),
-            _ if load != "loaded" => Self::Unusable(load.to_owned()),
-            _ if waits => Self::Busy(format!("{active}, job pending")),
             "active" => Self::Active,
             "failed" => Self::Failed,
             "inactive" => Self::Inactive,
-            _ => Self::Busy(if sub.is_empty() {
-                active.to_owned()
-            } else {
-                format!("{active}, {sub}")
-            }),
+            _ if sub.is_empty() => Self::Busy(active.to_owned()),
+            _ => Self::Busy(format!("{active}, {sub}")),
         }
     }
 

@@ -27,7 +27,8 @@ pub struct View {
 pub struct LocalLease {
     /// The epoch it was taken for.
     pub epoch: u64,
-    /// sent(last acknowledged renewal) + T − drift. The server must be read-only by then.
+    /// When the lease expires: the send time of the last confirmed renewal, plus the TTL, minus the allowed clock
+    /// drift. The server must be read-only by then.
     pub until: Moment,
     /// ZooKeeper has confirmed `writes_enabled` in the lease record.
     pub writes_enabled: bool,

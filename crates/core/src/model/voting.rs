@@ -31,8 +31,8 @@ pub trait VotingRules {
 
 impl VotingRules for Durability {
     fn votes_needed(&self) -> usize {
-        let k = usize::try_from(self.ack_count()).unwrap_or(usize::MAX);
-        (self.sync.len() + 1).saturating_sub(k).max(1)
+        let ack_count = usize::try_from(self.ack_count()).unwrap_or(usize::MAX);
+        (self.sync.len() + 1).saturating_sub(ack_count).max(1)
     }
 
     fn retains_all(&self, name: &str, incarnation: &str) -> bool {
@@ -48,6 +48,7 @@ impl VotingRules for Durability {
         if self.mode == DurabilityMode::Async {
             return;
         }
+
         if !synced {
             self.incarnations.insert(name.to_owned(), incarnation);
         } else if let Some(losses) = losses(&incarnation) {
@@ -58,8 +59,12 @@ impl VotingRules for Durability {
     }
 
     fn accept_any_boot(&mut self) {
-        let any_boot =
-            |(name, known): (&String, &String)| Some((name.clone(), format!("{ANY_BOOT}+{}", losses(known)?)));
-        self.incarnations = self.incarnations.iter().filter_map(any_boot).collect();
+        // A server whose data was never replaced needs no entry: without one, any boot qualifies.
+        let recorded = std::mem::take(&mut self.incarnations);
+        for (name, incarnation) in recorded {
+            if let Some(losses) = losses(&incarnation) {
+                self.incarnations.insert(name, format!("{ANY_BOOT}+{losses}"));
+            }
+        }
     }
 }

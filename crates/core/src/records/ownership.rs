@@ -10,7 +10,7 @@ use crate::model::records::{Lease, Master, Topology};
 use crate::model::snapshot::Versioned;
 use crate::model::time::{Moment, milliseconds};
 
-/// Our `master` node for an epoch.
+/// Returns our `master` record for an epoch, or `None` if the server has not been read yet.
 pub(crate) fn own_master(ctx: &Context<'_>, epoch: u64) -> Option<Master> {
     Some(master_of(&ctx.view.config, epoch, ctx.facts()?.server_uuid.clone()))
 }
@@ -32,6 +32,7 @@ pub(crate) fn master_of(config: &NodeConfig, epoch: u64, server_uuid: String) ->
 pub(crate) fn next_lease(ctx: &Context<'_>) -> Option<Lease> {
     let (_, session_timeout) = ctx.connected()?;
     let lease = &ctx.lease_node()?.record;
+
     let ttl_ms = if lease.paused.is_some() {
         lease.ttl_ms
     } else {
@@ -58,6 +59,8 @@ fn overdue_ms(config: &NodeConfig) -> u64 {
 /// Returns a new lease for this server. The watermark is our executed set, which later candidates must have.
 pub(crate) fn own_lease(ctx: &Context<'_>, epoch: u64, writes_enabled: bool) -> Option<Lease> {
     let (_, session_timeout) = ctx.connected()?;
+    let facts = ctx.facts()?;
+
     Some(Lease {
         name: ctx.me().to_owned(),
         epoch,
@@ -66,8 +69,8 @@ pub(crate) fn own_lease(ctx: &Context<'_>, epoch: u64, writes_enabled: bool) -> 
         failsafe_window_ms: milliseconds(failsafe::window(ctx)),
         overdue_ms: overdue_ms(&ctx.view.config),
         writes_enabled,
-        watermark: ctx.facts()?.executed.clone(),
-        mysql_version: ctx.facts()?.version.clone(),
+        watermark: facts.executed.clone(),
+        mysql_version: facts.version.clone(),
         released: false,
         paused: None,
         // The lease keeper sets this when it sends the record.
@@ -86,15 +89,17 @@ pub(crate) fn write_lease(ctx: &Context<'_>, lease: Lease) -> Op {
 
 /// Returns the lease for a claim. If no wait is needed it already records `writes_enabled`, which saves a renewal.
 pub(crate) fn claim_lease(ctx: &Context<'_>, epoch: u64, wait_until: Moment) -> Option<Lease> {
-    let lease = own_lease(ctx, epoch, ctx.now >= wait_until)?;
+    let writes_enabled = ctx.now >= wait_until;
+    let lease = own_lease(ctx, epoch, writes_enabled)?;
     Some(Lease {
         failsafe_window_ms: failsafe::window_for_claim(ctx),
         ..lease
     })
 }
 
-/// Gives up the role. `proven` means that this server had writes enabled and is now certainly read-only or dead
-/// (`docs/internals/hazards.md#2-early-release`).
+/// Returns the transaction that gives up the primary role, or `None` if our `master` or the lease to release is
+/// missing. The lease is left to expire unless `proven`, which means that this server had writes enabled and is now
+/// certainly read-only or dead (`docs/internals/hazards.md#2-early-release`).
 pub(crate) fn release_ops(
     ctx: &Context<'_>,
     topology: &Versioned<Topology>,
@@ -107,12 +112,16 @@ pub(crate) fn release_ops(
         Op::set_topology(next, topology.version),
         Op::Delete(Path::Master, master.version),
     ];
+
     // A dead or killed mysqld (perhaps still stuck in disk I/O) restarts writable unless read-only is persisted. In
     // that case let the lease expire, and fence the server when it returns.
     let terminated = ctx.exited() || ctx.view.server.termination.is_some();
-    if proven && (!terminated || ctx.facts().is_some_and(|facts| facts.persisted_read_only)) {
+    let restarts_read_only = ctx.facts().is_some_and(|facts| facts.persisted_read_only);
+    let may_restart_writable = terminated && !restarts_read_only;
+    if proven && !may_restart_writable {
         ops.push(released_lease(ctx)?);
     }
+
     Some(ops)
 }
 

@@ -1,108 +1,19 @@
-//! The actions that a decision asks the runtime to perform. They are plain data, so the simulation executes them too.
-//!
-//! Each action belongs to one executor, which runs one action at a time. An executor stays busy until the result has
-//! been read back into the view. Actions for a busy executor are dropped, and the next step repeats them if they
-//! are still needed. [`Action::Fence`] has its own executor so that it never waits. [`Action::StartUnit`] has one so
-//! that nothing waits for systemd.
+//! The actions on a MySQL server, and their results.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use crate::model::gtid::GtidSet;
+use crate::model::message::Message;
+use crate::model::records::Member;
+use crate::model::rejoin::CloneParams;
+use crate::model::time::Moment;
 
-pub use mysql_ha_topology::model::path::Path;
-
-use super::gtid::GtidSet;
-use super::message::Message;
-use super::reason::Reason;
-use super::records::{
-    AgentRecord, HistoryRecord, Incident, Lease, Maintenance, Master, Member, Pause, SwitchoverRequest, Topology, Vote,
-};
-use super::rejoin::{CloneParams, RejoinResult};
-use super::time::Moment;
-
-/// A side effect requested by a decision.
-#[derive(Debug, Clone, PartialEq)]
-pub enum Action {
-    /// Fence the local server now, escalating as far as necessary.
-    Fence(Reason),
-    /// Run SQL statements.
-    Mysql(MysqlAction),
-    /// Run a ZooKeeper transaction.
-    Write(Write),
-    /// Finish a `rejoin` request and remove it from `state_dir`.
-    Rejoined(RejoinResult),
-    /// Start mysqld's systemd unit ([`crate::recovery::restart`]), ignoring its start rate limit. The unit is
-    /// rechecked first, and an operator's job is never replaced. Dropped if another start is in progress.
-    StartUnit,
-    /// Run a hook and record its result.
-    RunHook(AwaitedHook),
-    /// Exit with code 5 without changing anything.
-    Refuse(Message),
-}
-
-/// An executor that runs one action at a time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(missing_docs)]
-pub(crate) enum Executor {
-    Mysql,
-    Zookeeper,
-}
-
-impl Action {
-    /// Returns the executor that this action occupies. Nothing waits for an incident or a history record.
-    #[must_use]
-    pub(crate) fn executor(&self) -> Option<Executor> {
-        match self {
-            Self::Mysql(_) => Some(Executor::Mysql),
-            Self::Write(Write {
-                purpose: Purpose::Incident | Purpose::History,
-                ..
-            }) => None,
-            Self::Write(_) => Some(Executor::Zookeeper),
-            _ => None,
-        }
-    }
-}
-
-/// A hook whose result the controller waits for.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum AwaitedHook {
-    /// `pre_promote`, with the id of the promotion attempt ([`crate::hooks::pre_promote`]).
-    PrePromote(String),
-    /// `pre_demote` ([`crate::hooks::pre_demote`]). Fails unless its argument has been persisted.
-    PreDemote(Demotion),
-    /// `switchover_aborted`, with the argument of the `pre_demote` that it undoes.
-    SwitchoverAborted(Demotion),
-}
-
-impl AwaitedHook {
-    /// Returns the id under which the run is recorded.
-    #[must_use]
-    pub fn occasion(&self) -> String {
-        match self {
-            Self::PrePromote(attempt) => attempt.clone(),
-            Self::PreDemote(demotion) | Self::SwitchoverAborted(demotion) => demotion.attempt.clone(),
-        }
-    }
-}
-
-/// One attempt of a switchover to demote this server. Persisted in `state_dir`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Demotion {
-    /// The request's operation id, a space, and a number that differs between attempts.
-    pub attempt: String,
-    /// The epoch that would end.
-    pub epoch: u64,
-    /// The target's name.
-    pub to: String,
-    /// The target's `host:port`.
-    pub to_address: String,
-}
-
-/// How many connections a [`MysqlAction::Reach`] tries. On a link that loses packets, one says little.
+/// How many connections a [`MysqlAction::Reach`] tries. On a link that loses packets, a single connection proves
+/// little.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tries {
+    /// A single connection.
     One,
     /// Several, within the one timeout, until one is answered. A failure shows that the host is gone.
     AnyOfSeveral,
@@ -285,6 +196,7 @@ pub enum MysqlAction {
         limit: Duration,
         /// Whether mysqld must also send its greeting. The kernel accepts connections for a frozen process.
         greeting: bool,
+        /// How many connections to try, and how many of them must succeed.
         tries: Tries,
     },
     /// Rotate the binary log if the current file is large, because each connecting replica scans it from the start.
@@ -446,10 +358,9 @@ impl MysqlKind {
 impl MysqlAction {
     /// Returns the [`Self::FenceRemote`] for `member`.
     pub(crate) fn fence_remote(member: &Member, limit: Duration, acknowledged: bool) -> Self {
-        let (address, server_uuid) = (member.address.clone(), member.server_uuid.clone());
         Self::FenceRemote {
-            address,
-            server_uuid,
+            address: member.address.clone(),
+            server_uuid: member.server_uuid.clone(),
             limit,
             acknowledged,
         }
@@ -457,7 +368,7 @@ impl MysqlAction {
 
     /// Returns whether the action enables replica-side semi-sync.
     #[must_use]
-    pub(crate) fn enables(&self) -> bool {
+    pub(crate) fn enables_acks(&self) -> bool {
         matches!(
             self,
             Self::Replicate { acknowledge: true, .. }
@@ -488,136 +399,4 @@ impl MysqlAction {
     pub fn kind(&self) -> MysqlKind {
         MysqlKind::from(self)
     }
-}
-
-/// A transaction on ZooKeeper.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Write {
-    /// The purpose, which identifies the write in logs.
-    pub purpose: Purpose,
-    /// The operations, applied atomically.
-    pub ops: Vec<Op>,
-}
-
-/// The purpose of a ZooKeeper write.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Purpose {
-    /// Create the first `topology` of a running replica set.
-    Adopt,
-    /// Take over the znodes and lease of this agent's previous process.
-    TakeOver,
-    /// Recreate `master` in the same epoch, after staying writable without ZooKeeper.
-    RecreateMaster,
-    /// Delete the `master` node of an unreachable primary, for a fast takeover.
-    Depose,
-    /// Vote in the election.
-    Vote,
-    /// Delete this node's vote.
-    Withdraw,
-    /// Claim `master`.
-    Claim,
-    /// Name the now writable server as the primary in `topology`.
-    Publish,
-    /// Release the lease once the server is proven read-only or dead.
-    Release,
-    /// Delete a `master` node that this agent owns but cannot use.
-    DropStrayMaster,
-    /// Update the members or their states.
-    Members,
-    /// Report the progress of a switchover.
-    Progress,
-    /// End a member's maintenance.
-    Maintenance,
-    /// Record an incident.
-    Incident,
-    /// Record a completed role change.
-    History,
-}
-
-impl Purpose {
-    /// Returns the name for logs and for `observe` mode.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Adopt => "adopt cluster",
-            Self::TakeOver => "take over lease",
-            Self::RecreateMaster => "recreate master znode",
-            Self::Depose => "depose primary",
-            Self::Vote => "vote",
-            Self::Withdraw => "withdraw vote",
-            Self::Claim => "claim primary role",
-            Self::Publish => "publish primary",
-            Self::Release => "release lease",
-            Self::DropStrayMaster => "delete unused master znode",
-            Self::Members => "update topology",
-            Self::Progress => "update switchover request",
-            Self::Maintenance => "end maintenance",
-            Self::Incident => "record incident",
-            Self::History => "record role change",
-        }
-    }
-}
-
-/// One operation of a transaction.
-#[derive(Debug, Clone, PartialEq)]
-pub enum Op {
-    /// The node must exist with this version.
-    Check(Path, i32),
-    /// Create a node.
-    Create(Path, Record),
-    /// Replace a node's content; it must have this version.
-    Set(Path, Record, i32),
-    /// Delete a node; it must have this version.
-    Delete(Path, i32),
-}
-
-impl Op {
-    /// Replaces the observed `version` of a node, or creates the node if there was none.
-    #[must_use]
-    pub fn put(path: Path, record: Record, version: Option<i32>) -> Self {
-        match version {
-            Some(version) => Op::Set(path, record, version),
-            None => Op::Create(path, record),
-        }
-    }
-
-    /// Returns the node that the operation refers to.
-    #[must_use]
-    pub fn path(&self) -> &Path {
-        match self {
-            Op::Check(path, _) | Op::Create(path, _) | Op::Set(path, ..) | Op::Delete(path, _) => path,
-        }
-    }
-
-    /// Replaces this version of `topology`.
-    #[must_use]
-    pub fn set_topology(next: Topology, version: i32) -> Op {
-        Op::Set(Path::Topology, Record::Topology(Box::new(next)), version)
-    }
-}
-
-/// The content of a znode.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[serde(untagged)]
-pub enum Record {
-    /// `topology`
-    Topology(Box<Topology>),
-    /// `master`
-    Master(Master),
-    /// `lease`
-    Lease(Lease),
-    /// `agents/<name>`
-    Agent(Box<AgentRecord>),
-    /// `election/lock-…`
-    Vote(Vote),
-    /// `incidents/…`
-    Incident(Incident),
-    /// `history/<epoch>`
-    History(Box<HistoryRecord>),
-    /// `control/switchover`
-    Switchover(SwitchoverRequest),
-    /// `control/pause`
-    Pause(Pause),
-    /// `control/maintenance`
-    Maintenance(BTreeMap<String, Maintenance>),
 }
