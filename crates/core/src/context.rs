@@ -20,7 +20,9 @@ use crate::model::voting::VotingRules;
 /// A view and the time at which the rules evaluate it.
 #[derive(Debug, Clone, Copy)]
 pub struct Context<'a> {
+    /// Everything that the agent has observed.
     pub view: &'a View,
+    /// The time of the decision, on the monotonic clock.
     pub now: Moment,
 }
 
@@ -36,6 +38,7 @@ pub(crate) struct Term<'a> {
 }
 
 impl<'a> Context<'a> {
+    /// Returns this agent's member name.
     pub fn me(&self) -> &'a str {
         &self.view.config.name
     }
@@ -44,14 +47,15 @@ impl<'a> Context<'a> {
     /// session has registered our name, because another agent may be using the name until then.
     pub(crate) fn connected(&self) -> Option<(Moment, Duration)> {
         let snapshot = &self.view.snapshot;
-        match snapshot.session {
-            Session::Connected {
-                since,
-                granted: session_timeout,
-                id,
-            } if snapshot.complete => snapshot.agent_in(self.me(), id).map(|_| (since, session_timeout)),
-            _ => None,
+        let Session::Connected { since, granted, id } = snapshot.session else {
+            return None;
+        };
+
+        let is_registered = snapshot.agent_in(self.me(), id).is_some();
+        if !snapshot.complete || !is_registered {
+            return None;
         }
+        Some((since, granted))
     }
 
     fn session_id(&self) -> Option<i64> {
@@ -61,6 +65,7 @@ impl<'a> Context<'a> {
         }
     }
 
+    /// Returns the `topology` znode, or `None` if it is absent or unreadable.
     pub fn topology(&self) -> Option<&'a Versioned<Topology>> {
         self.view.snapshot.topology.present()
     }
@@ -77,19 +82,17 @@ impl<'a> Context<'a> {
 
     /// Returns false if this cluster is a standby, or has seen that its standby was promoted.
     pub(crate) fn is_active_side(&self) -> bool {
-        self.link().is_none_or(|link| {
-            !link.standby
-                && self
-                    .view
-                    .server
-                    .remote
-                    .counterpart(link)
-                    .is_none_or(|other| !link.is_superseded_by(other))
-        })
+        let Some(link) = self.link() else { return true };
+        if link.standby {
+            return false;
+        }
+
+        let other_side = self.view.server.remote.counterpart(link);
+        other_side.is_none_or(|other_side| !link.is_superseded_by(other_side))
     }
 
-    /// Returns whether the local server is as the holder of the lease should have it: open to applications' writes, or
-    /// on a standby read-only.
+    /// Returns whether the local server is in the right state for the lease holder: writable by applications, or
+    /// read-only if this cluster is a standby.
     pub(crate) fn serves(&self) -> bool {
         if self.standby().is_some() {
             !self.writable()
@@ -98,8 +101,10 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Returns the GTIDs of `set`, read on the server `uuid`, that cannot have come from the `writer` ahead of what it
-    /// has published. The leader of a standby passes on the GTIDs of any other server.
+    /// Returns the GTIDs of `set` that cannot be recent transactions which the `writer` has not published yet.
+    ///
+    /// `set` was read on the server `uuid`, and `writer` is a `server_uuid` too. A standby leader passes on GTIDs of
+    /// any origin, so in a standby only those that originate on `uuid` remain.
     pub(crate) fn not_from_writer(&self, set: &GtidSet, uuid: &str, writer: &str) -> GtidSet {
         let others = set.of_others(writer);
         if self.standby().is_some() {
@@ -120,28 +125,29 @@ impl<'a> Context<'a> {
 
     /// Returns the local `server_uuid` if `topology`, or else `member.json`, expects another server at our address.
     pub fn unexpected_uuid(&self) -> Option<&'a String> {
-        let (
-            uuid,
-            View {
-                config,
-                snapshot,
-                server,
-                ..
-            },
-        ) = (&self.facts()?.server_uuid, self.view);
-        let entry = snapshot
-            .last_topology()
-            .and_then(|topology| topology.members.get(self.me()));
-        let entry = entry.filter(|member| member.address == config.address || member.server_uuid == *uuid);
-        let marked = server.managed_uuid.as_ref().filter(|_| config.managed);
-        (entry.map(|member| &member.server_uuid).or(marked)? != uuid).then_some(uuid)
+        let config = &self.view.config;
+        let actual = &self.facts()?.server_uuid;
+        let topology = self.view.snapshot.last_topology();
+        let member = topology.and_then(|topology| topology.members.get(self.me()));
+
+        let expected = if let Some(member) = member
+            && (member.address == config.address || member.server_uuid == *actual)
+        {
+            &member.server_uuid
+        } else if config.managed {
+            self.view.server.managed_uuid.as_ref()?
+        } else {
+            return None;
+        };
+
+        (actual != expected).then_some(actual)
     }
 
     /// Returns whether the local server is in `topology.detached`.
     pub(crate) fn is_detached(&self) -> bool {
+        let Some(topology) = self.topology() else { return false };
         self.member()
-            .zip(self.topology())
-            .is_some_and(|(member, seen)| seen.record.detached.contains(&member.server_uuid))
+            .is_some_and(|member| topology.record.detached.contains(&member.server_uuid))
     }
 
     /// Returns whether `restore` controls the local server.
@@ -154,6 +160,7 @@ impl<'a> Context<'a> {
     pub fn facts(&self) -> Option<&'a ServerFacts> {
         self.view.server.facts.as_ref().map(|(facts, _)| facts)
     }
+
     /// Returns the local server's replication channel, as of the latest reading.
     pub(crate) fn channel(&self) -> Option<&'a Channel> {
         self.facts()?.channel.as_ref()
@@ -174,10 +181,14 @@ impl<'a> Context<'a> {
 
     /// Returns false while `action` backs off after a failure.
     pub(crate) fn is_due(&self, action: &Action) -> bool {
-        !matches!(action, Action::Mysql(action) if self.attempts(action.kind()).is_withheld())
+        match action {
+            Action::Mysql(action) => !self.attempts(action.kind()).is_withheld(),
+            _ => true,
+        }
     }
 
-    /// Updates `since`, which holds when a condition began for each member. It now holds for exactly `names`.
+    /// Tracks since when a condition has been true for each member. `names` are the members for which it is true now.
+    /// They keep their entry in `since`, or start at the current time. All other entries are removed.
     pub(crate) fn track<'n>(&self, since: &mut BTreeMap<String, Moment>, names: impl Iterator<Item = &'n String>) {
         *since = names
             .map(|name| (name.clone(), since.get(name).copied().unwrap_or(self.now)))
@@ -189,13 +200,13 @@ impl<'a> Context<'a> {
         self.view.server.facts.as_ref().map(|(_, at)| *at)
     }
 
-    /// Returns whether the uptime shows a restart since `at`. If the process is unknown, nothing else does.
+    /// Returns whether mysqld's uptime shows that it has started since `at`. If the agent does not know the process,
+    /// this is the only sign of a restart.
     pub(crate) fn started_after(&self, at: Moment) -> bool {
-        self.view
-            .server
-            .facts
-            .as_ref()
-            .is_some_and(|(facts, read)| facts.uptime.is_some_and(|up| *read >= at + up))
+        let Some((facts, read_at)) = &self.view.server.facts else {
+            return false;
+        };
+        facts.uptime.is_some_and(|uptime| *read_at >= at + uptime)
     }
 
     /// Returns whether the latest reading started after the last fence completed. Only such a reading includes the
@@ -204,15 +215,13 @@ impl<'a> Context<'a> {
         self.facts_at() >= self.view.server.fence.completed_at()
     }
 
-    /// Returns true if our server had writes enabled, is fenced and will stay read-only, so that its lease can be
-    /// released (`docs/internals/hazards.md#2-early-release`). Our statement that enables writes may still be in flight
-    /// (case 12 in [`crate::fencing::tracking`]).
+    /// Returns whether a fenced server had writes enabled under `lease` and will stay read-only, so that the lease can
+    /// be released (`docs/internals/hazards.md#2-early-release`). Our statement that enables writes may still be in
+    /// flight (case 12 in [`crate::fencing::tracking`]), so this needs a reading from after that statement's expiry.
     pub(crate) fn stays_fenced(&self, lease: &LocalLease) -> bool {
-        lease.writes_enabled
-            && self
-                .actions()
-                .enabling_writes_until
-                .is_none_or(|until| self.facts_at() > Some(until))
+        let statement_expiry = self.actions().enabling_writes_until;
+        let read_since_expiry = statement_expiry.is_none_or(|expiry| self.facts_at() > Some(expiry));
+        lease.writes_enabled && read_since_expiry
     }
 
     /// Returns the `master` record if another agent holds it for the current epoch.
@@ -223,10 +232,16 @@ impl<'a> Context<'a> {
 
     /// Returns our term if we hold both `master` and the lease for the current epoch.
     pub(crate) fn term(&self) -> Option<Term<'a>> {
-        let (topology, lease, (_, ttl)) = (self.topology()?, self.view.lease.as_ref()?, self.connected()?);
-        let is_current =
-            self.own_master()?.record.epoch == topology.record.epoch && lease.epoch == topology.record.epoch;
-        is_current.then_some(Term { topology, lease, ttl })
+        let topology = self.topology()?;
+        let lease = self.view.lease.as_ref()?;
+        let (_, ttl) = self.connected()?;
+        let master = self.own_master()?;
+
+        let epoch = topology.record.epoch;
+        if master.record.epoch != epoch || lease.epoch != epoch {
+            return None;
+        }
+        Some(Term { topology, lease, ttl })
     }
 
     /// Returns whether mysqld is known to have exited.
@@ -265,41 +280,42 @@ impl<'a> Context<'a> {
     /// Returns true if our server may be writable now, under its lease or the failsafe
     /// (`docs/internals/protocol.md#failsafe`).
     pub(crate) fn may_write(&self) -> bool {
-        let in_failsafe =
-            || failsafe_deadline(self).is_some_and(|until| self.now + self.view.config.fencing_budget < until);
-        (self.leased() || in_failsafe()) && self.unexpected_uuid().is_none() && self.is_active_side()
+        if self.unexpected_uuid().is_some() || !self.is_active_side() {
+            return false;
+        }
+        if self.leased() {
+            return true;
+        }
+
+        failsafe_deadline(self).is_some_and(|deadline| self.now + self.view.config.fencing_budget < deadline)
     }
 
     /// Returns whether the lease allows writes, without relying on the failsafe.
     pub(crate) fn leased(&self) -> bool {
-        self.lease().is_some_and(|lease| {
+        let Some(lease) = self.lease() else { return false };
+        if !lease.writes_enabled {
+            return false;
+        }
+
+        match self.topology() {
+            None => true,
             // An inherited lease has no epoch, so check instead that no other agent holds `master`.
-            let is_our_epoch = |epoch: u64| {
-                if lease.inherited {
-                    self.others_master().is_none()
-                } else {
-                    epoch == lease.epoch
-                }
-            };
-            lease.writes_enabled
-                && self
-                    .topology()
-                    .is_none_or(|topology| is_our_epoch(topology.record.epoch))
-        })
+            Some(_) if lease.inherited => self.others_master().is_none(),
+            Some(topology) => topology.record.epoch == lease.epoch,
+        }
     }
 
-    /// Returns whether ZooKeeper still records this server as the writer of the current epoch. Its lease may have expired.
+    /// Returns whether ZooKeeper still records this server as the writer of the current epoch. Its lease may have
+    /// expired.
     pub(crate) fn is_lease_holder(&self) -> bool {
-        let Some((topology, lease)) = self.topology().zip(self.lease_node()) else {
+        let Some(topology) = self.topology() else { return false };
+        let Some(lease) = self.view.snapshot.lease.record() else {
             return false;
         };
-        let lease = &lease.record;
-        self.member().is_some()
-            && lease.name == self.me()
-            && lease.epoch == topology.record.epoch
-            && lease.writes_enabled
-            && !lease.released
-            && self.last_writer() == Some(self.me())
+
+        let is_our_lease = lease.name == self.me() && lease.epoch == topology.record.epoch;
+        let allows_writes = lease.writes_enabled && !lease.released;
+        self.member().is_some() && is_our_lease && allows_writes && self.last_writer() == Some(self.me())
     }
 
     /// Returns `master` if our session owns it.
@@ -327,6 +343,7 @@ impl<'a> Context<'a> {
             .filter(|master| master.record.name != self.me())
     }
 
+    /// Returns the `lease` znode, whoever holds it, or `None` if it is absent or unreadable.
     pub fn lease_node(&self) -> Option<&'a Versioned<Lease>> {
         self.view.snapshot.lease.present()
     }
@@ -365,11 +382,12 @@ impl<'a> Context<'a> {
         if self.never_enabled_writes() {
             durability.accept_any_boot();
         }
-        if let Some(unpublished) = self
-            .last_writer()
-            .filter(|name| topology.last_writer.as_deref() != Some(*name))
+
+        let published_writer = topology.last_writer.as_deref();
+        if let Some(writer) = self.last_writer()
+            && published_writer != Some(writer)
         {
-            durability.sync.retain(|name| name != unpublished);
+            durability.sync.retain(|name| name != writer);
         }
         Some(durability)
     }
@@ -381,15 +399,18 @@ impl<'a> Context<'a> {
     ///   it again (simulation seed 304978).
     /// - GTIDs in the floor. The last claimer had them, even if an earlier claimer did not (seed 21001246).
     pub(crate) fn disqualifying_errant(&self, errant: &GtidSet) -> GtidSet {
-        let floor = self.topology().map(|topology| &topology.record.durability.floor);
-        let errant = &floor.map_or_else(|| errant.clone(), |floor| errant.subtract(floor));
-        let writer = self
-            .last_writer()
-            .and_then(|name| self.topology()?.record.members.get(name));
-        match writer.filter(|_| self.never_enabled_writes()) {
-            Some(writer) => errant.of_others(&writer.server_uuid),
-            None => errant.clone(),
+        let Some(topology) = self.topology() else {
+            return errant.clone();
+        };
+        let outside_floor = errant.subtract(&topology.record.durability.floor);
+
+        if self.never_enabled_writes()
+            && let Some(name) = self.last_writer()
+            && let Some(writer) = topology.record.members.get(name)
+        {
+            return outside_floor.of_others(&writer.server_uuid);
         }
+        outside_floor
     }
 
     /// Returns when the lease in ZooKeeper is certainly over: one TTL after we first saw this version, or immediately
@@ -422,9 +443,11 @@ impl<'a> Context<'a> {
             .filter(move |agent| agent.name != me)
     }
 
+    /// Returns the record of the agent `name`, or `None` if it is not registered or its record is unreadable.
     pub fn agent(&self, name: &str) -> Option<&'a AgentRecord> {
         self.view.snapshot.agents.get(name).map(|node| &node.record)
     }
+
     /// Returns what an agent has published about its server.
     pub(crate) fn server_of(&self, name: &str) -> Option<&'a ServerRecord> {
         self.agent(name)?.server.as_ref()
@@ -458,21 +481,29 @@ impl<'a> Context<'a> {
 
 /// Returns until when acknowledged heartbeats allow writes regardless of the lease, or `None` if they do not.
 pub fn failsafe_deadline(ctx: &Context<'_>) -> Option<Moment> {
-    let lease = ctx
-        .view
-        .lease
-        .as_ref()
-        .filter(|lease| lease.writes_enabled && !lease.inherited)?;
+    let lease = ctx.view.lease.as_ref()?;
+    let is_enabled = ctx.view.config.failsafe && !lease.failsafe_window.is_zero();
+    if !is_enabled || !lease.writes_enabled || lease.inherited {
+        return None;
+    }
+
     let topology = ctx.view.snapshot.last_topology()?;
+    let is_superseded = topology.epoch != lease.epoch || ctx.others_master().is_some();
+    if is_superseded {
+        return None;
+    }
+
+    // An unlogged heartbeat returns without an acknowledgement.
+    if ctx.facts().is_some_and(|facts| facts.heartbeat_not_logged.is_some()) {
+        return None;
+    }
+
     let server = &ctx.view.server;
     let heartbeats = server.heartbeat.iter().chain(&server.earlier_heartbeats);
-    let heartbeat = heartbeats
+    let last_acknowledged = heartbeats
         .take_while(|heartbeat| heartbeat.acknowledged_by.is_some())
         .find(|heartbeat| is_acknowledged(topology, heartbeat))?;
-    // An unlogged heartbeat returns without an acknowledgement.
-    let logged = ctx.facts().is_none_or(|facts| facts.heartbeat_not_logged.is_none());
-    let applies = logged && ctx.view.config.failsafe && topology.epoch == lease.epoch && ctx.others_master().is_none();
-    (applies && !lease.failsafe_window.is_zero()).then(|| heartbeat.sent + lease_length(lease.failsafe_window))
+    Some(last_acknowledged.sent + lease_length(lease.failsafe_window))
 }
 
 /// Returns whether enough sync set members acknowledged the heartbeat in the current epoch.
@@ -484,19 +515,15 @@ fn is_acknowledged(topology: &Topology, heartbeat: &Heartbeat) -> bool {
         && member_acks(topology, heartbeat) >= durability.ack_count()
 }
 
-/// How many members of the sync set have certainly acknowledged the heartbeat.
+/// Returns how many members of the sync set have certainly acknowledged the heartbeat. Each possible sender outside the
+/// sync set is assumed to have sent one of the acknowledgements.
 pub(super) fn member_acks(topology: &Topology, heartbeat: &Heartbeat) -> u32 {
-    let unmanaged = heartbeat
-        .ack_senders
-        .iter()
-        .filter(|id| !in_sync_set(topology, id))
-        .count();
-    heartbeat
-        .acknowledged_by
-        .unwrap_or(0)
-        .saturating_sub(saturate(unmanaged))
+    let acks = heartbeat.acknowledged_by.unwrap_or(0);
+    let unmanaged_senders = heartbeat.ack_senders.iter().filter(|uuid| !in_sync_set(topology, uuid));
+    acks.saturating_sub(saturate(unmanaged_senders.count()))
 }
 
+/// Returns whether the server with this `server_uuid` is a member of the sync set.
 pub(super) fn in_sync_set(topology: &Topology, uuid: &str) -> bool {
     let mut members = topology
         .durability
@@ -506,6 +533,7 @@ pub(super) fn in_sync_set(topology: &Topology, uuid: &str) -> bool {
     members.any(|member| member.server_uuid.eq_ignore_ascii_case(uuid))
 }
 
+/// Converts a count to `u32`, saturating at the maximum.
 pub(super) fn saturate(count: usize) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }

@@ -119,9 +119,9 @@ impl Outcome {
 /// An outcome and the rule that produced it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Ruling {
-    /// The rule.
+    /// The rule's name, for logs and tests.
     pub rule: Rule,
-    /// Its outcome.
+    /// What the rule has decided.
     pub outcome: Outcome,
 }
 
@@ -153,12 +153,12 @@ macro_rules! require {
 pub(crate) use require;
 pub(crate) use try_rule;
 
-/// A way to tell the local server's replication lag.
+/// How the local server's replication lag is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lag {
-    /// By its newest heartbeat. This is the longer of its own and the primary's `heartbeat.interval`.
+    /// By its newest heartbeat. The value is the longer of its own and the primary's `heartbeat.interval`.
     ByHeartbeat(Duration),
-    /// It is known from samples of an outside source ([`crate::standby`]), or unknown.
+    /// By samples of an external source ([`crate::standby`]). The value is the lag, or `None` if it is unknown.
     Sampled(Option<Duration>),
 }
 
@@ -248,21 +248,34 @@ impl Decision {
     /// the previous decision.
     pub(crate) fn needs_renewal(&self, last: Option<&Decision>, lease: Option<&LocalLease>) -> bool {
         // A promotion waits for `writes_enabled` to be recorded before it enables writes.
-        let writes_enabled =
-            lease.is_some_and(|lease| !lease.inherited && self.want_writes_enabled != lease.writes_enabled);
-        let changed = last.is_none_or(|last| last.rule != self.rule || last.outcome.reason != self.outcome.reason);
-        let awaited = last.is_some_and(|last| {
-            // In a switchover, the primary waits for our `pre_promote` result and our probes.
-            last.pre_promote_result != self.pre_promote_result
-                || last.target_probed_at < self.target_probed_at
-                // A replica starts acknowledging only after its record announces it.
-                || last.may_acknowledge != self.may_acknowledge
-                || last.non_sync != self.non_sync
-                || last.unmanaged != self.unmanaged
-                // A fast takeover waits for our pre-vote.
-                || last.suspects != self.suspects
-        });
-        writes_enabled || awaited || (changed && !self.outcome.urgent)
+        if let Some(lease) = lease
+            && !lease.inherited
+            && lease.writes_enabled != self.want_writes_enabled
+        {
+            return true;
+        }
+        if last.is_some_and(|last| self.has_awaited_change(last)) {
+            return true;
+        }
+
+        let state_changed =
+            last.is_none_or(|last| last.rule != self.rule || last.outcome.reason != self.outcome.reason);
+        state_changed && !self.outcome.urgent
+    }
+
+    /// Returns whether a part of the agent record that something waits for has changed since the decision `last`.
+    fn has_awaited_change(&self, last: &Decision) -> bool {
+        // In a switchover, the primary waits for our `pre_promote` result and our probes.
+        let switchover_changed =
+            last.pre_promote_result != self.pre_promote_result || last.target_probed_at < self.target_probed_at;
+        // A replica starts acknowledging only after its record announces it.
+        let semi_sync_changed = last.may_acknowledge != self.may_acknowledge
+            || last.non_sync != self.non_sync
+            || last.unmanaged != self.unmanaged;
+        // A fast takeover waits for our pre-vote.
+        let pre_vote_changed = last.suspects != self.suspects;
+
+        switchover_changed || semi_sync_changed || pre_vote_changed
     }
 }
 
@@ -273,7 +286,12 @@ pub struct Reported(Option<(Rule, Reason)>);
 impl Reported {
     /// Records a decision and returns true if it changes the state. Routine checks are ignored.
     pub fn update(&mut self, decision: &Decision) -> bool {
+        if decision.outcome.routine {
+            return false;
+        }
+
         let state = (decision.rule, decision.outcome.reason);
-        !decision.outcome.routine && self.0.replace(state) != Some(state)
+        let previous = self.0.replace(state);
+        previous != Some(state)
     }
 }

@@ -19,9 +19,10 @@ pub fn topology(snapshot: &ClusterSnapshot) -> Result<&Topology, Message> {
     match &snapshot.topology {
         Node::Present(topology) => Ok(&topology.record),
         Node::Absent => {
-            let hint = match snapshot.agents.is_empty() {
-                true => "start the agent on each host",
-                false => "each agent's log says what it is waiting for",
+            let hint = if snapshot.agents.is_empty() {
+                "start the agent on each host"
+            } else {
+                "each agent's log says what it is waiting for"
             };
             Err(Message::new("no topology yet: the replica set has not been adopted").with_hint(hint))
         }
@@ -32,35 +33,37 @@ pub fn topology(snapshot: &ClusterSnapshot) -> Result<&Topology, Message> {
     }
 }
 
-/// Returns the primary's name, or since what there is none. The fix is in the agents' messages.
+/// Returns the primary's name, or why there is none. The error has no hint, because the agents' messages give the fix.
 pub fn primary(topology: &Topology) -> Result<&str, Message> {
-    topology.primary.as_deref().ok_or_else(|| {
-        let last = topology
-            .last_writer
-            .as_ref()
-            .map(|name| format!("; the last {} was {name}", topology.title()));
-        let problem = if topology.standby().is_some() {
-            "the standby has no leader"
-        } else {
-            "no server is writable"
-        };
-        Message::new(format!("{problem} ({}){}", topology.reason, last.unwrap_or_default()))
-    })
+    if let Some(primary) = &topology.primary {
+        return Ok(primary);
+    }
+
+    let problem = if topology.standby().is_some() {
+        "the standby has no leader"
+    } else {
+        "no server is writable"
+    };
+    let last_primary = match &topology.last_writer {
+        Some(name) => format!("; the last {} was {name}", topology.title()),
+        None => String::new(),
+    };
+    Err(Message::new(format!("{problem} ({}){last_primary}", topology.reason)))
 }
 
 /// Returns the record of the agent on `name`, or why there is none.
 pub fn agent<'a>(snapshot: &'a ClusterSnapshot, name: &str) -> Result<&'a AgentRecord, Message> {
-    snapshot
-        .agents
-        .get(name)
-        .map(|node| &node.record)
-        .ok_or_else(|| match snapshot.unreadable_agents.get(name) {
-            Some(why) => why.clone().context("cannot read the agent's record").with_hint(format!(
-                "check the agent's version on {name}, and what else writes the znode agents/{name}"
-            )),
-            None => Message::new("the agent is not running or cannot reach ZooKeeper")
-                .with_hint(format!("run 'systemctl start mysql-ha-agent' on {name}")),
-        })
+    if let Some(agent) = snapshot.agents.get(name) {
+        return Ok(&agent.record);
+    }
+
+    if let Some(why) = snapshot.unreadable_agents.get(name) {
+        let hint = format!("check the agent's version on {name}, and what else writes the znode agents/{name}");
+        return Err(why.clone().context("cannot read the agent's record").with_hint(hint));
+    }
+
+    let hint = format!("run 'systemctl start mysql-ha-agent' on {name}");
+    Err(Message::new("the agent is not running or cannot reach ZooKeeper").with_hint(hint))
 }
 
 /// Returns a finding for each node in [`ClusterSnapshot::damaged`].
@@ -104,12 +107,14 @@ pub fn poor_service(server: &ServerRecord) -> Vec<Message> {
             .with_hint("see who holds them with SHOW PROCESSLIST, then shrink that pool or raise max_connections"),
         );
     }
+
     if server.logins_hang {
         findings.push(
             Message::new("new logins time out")
                 .with_hint("check the server's load, and SHOW PROCESSLIST for ACL locks"),
         );
     }
+
     if server.commits_slow {
         findings.push(
             Message::new(format!(
@@ -157,36 +162,38 @@ pub fn durability_differs<'a>(
     durability: &Durability,
     hosts: impl IntoIterator<Item = (&'a String, DurabilitySettings)>,
 ) -> Option<Message> {
-    let list: Vec<String> = hosts
-        .into_iter()
-        .filter(|(_, settings)| !durability.matches(settings))
-        .map(|(name, settings)| {
-            format!(
+    let mut differing = Vec::new();
+    for (name, settings) in hosts {
+        if !durability.matches(&settings) {
+            differing.push(format!(
                 "{name} {} with sync_replicas {}",
                 settings.durability, settings.sync_replicas
-            )
-        })
-        .collect();
+            ));
+        }
+    }
+    if differing.is_empty() {
+        return None;
+    }
+
     let in_effect = match durability.mode {
         DurabilityMode::Async => "async".to_owned(),
         _ => format!("lossless with failover.sync_replicas {}", durability.ack_count()),
     };
     let problem = "failover.durability is configured differently on some hosts";
+    let text = format!("{problem}: {}; in effect: {in_effect}", differing.join(", "));
     let hint = "use the same settings on every host and reload; the primary's settings apply";
-    (!list.is_empty())
-        .then(|| Message::new(format!("{problem}: {}; in effect: {in_effect}", list.join(", "))).with_hint(hint))
+    Some(Message::new(text).with_hint(hint))
 }
 
 /// Reports a rotation between its two rounds.
 pub fn unfinished_rotation<'a>(rotations: impl IntoIterator<Item = &'a Rotation>) -> Option<Message> {
-    let id = &rotations
+    let unfinished = rotations
         .into_iter()
-        .find(|rotation| rotation.stage != Stage::Finished)?
-        .id;
-    Some(
-        Message::new(format!("rotation {id} is not finished, so the old secrets still work"))
-            .with_hint("run 'mysql-ha-agent rotate --finish' on each host"),
-    )
+        .find(|rotation| rotation.stage != Stage::Finished)?;
+
+    let id = &unfinished.id;
+    let problem = format!("rotation {id} is not finished, so the old secrets still work");
+    Some(Message::new(problem).with_hint("run 'mysql-ha-agent rotate --finish' on each host"))
 }
 
 /// The fix for a name that two hosts use.
@@ -196,13 +203,13 @@ pub const UNIQUE_NAME: &str =
 /// Reports that the agent called `name` manages another server than `uuid`.
 pub fn duplicate_name(snapshot: &ClusterSnapshot, name: &str, uuid: &str) -> Option<Message> {
     let agent = &snapshot.agents.get(name)?.record;
-    let other = &agent
-        .server
-        .as_ref()
-        .filter(|server| server.server_uuid != uuid)?
-        .server_uuid;
+    let registered_uuid = &agent.server.as_ref()?.server_uuid;
+    if registered_uuid == uuid {
+        return None;
+    }
+
     let problem = format!(
-        "the name {name} is in use by another server ({}, server_uuid {other})",
+        "the name {name} is in use by another server ({}, server_uuid {registered_uuid})",
         agent.address
     );
     Some(Message::new(problem).with_hint(UNIQUE_NAME))
@@ -214,26 +221,24 @@ pub(crate) const NEW_UUID: &str =
 
 /// Reports that one of `others` has the `server_uuid` too. Their GTIDs would collide.
 pub fn duplicate_uuid<'a>(mut others: impl Iterator<Item = &'a AgentRecord>, uuid: &str) -> Option<Message> {
-    let name = &others
-        .find(|agent| agent.server.as_ref().is_some_and(|server| server.server_uuid == uuid))?
-        .name;
+    let duplicate = others.find(|agent| agent.server.as_ref().is_some_and(|server| server.server_uuid == uuid))?;
+    let name = &duplicate.name;
+
     // The other server may be fine, and this configuration may be a copy that points at it.
-    Some(
-        Message::new(format!("server_uuid {uuid} is already used by {name}")).with_hint(format!(
-            "if {name} runs on this host, correct mysql.socket or stop one of the agents; otherwise {NEW_UUID}"
-        )),
-    )
+    let hint =
+        format!("if {name} runs on this host, correct mysql.socket or stop one of the agents; otherwise {NEW_UUID}");
+    Some(Message::new(format!("server_uuid {uuid} is already used by {name}")).with_hint(hint))
 }
 
 /// Reports that one of `others` has the `server_id` too.
 pub fn duplicate_server_id<'a>(mut others: impl Iterator<Item = &'a AgentRecord>, id: u32) -> Option<Message> {
-    let name = &others
-        .find(|agent| agent.server.as_ref().is_some_and(|server| server.server_id == id))?
-        .name;
-    Some(Message::new(format!("{id} is also used by {name}")).with_hint("give each server its own server_id in my.cnf"))
+    let duplicate = others.find(|agent| agent.server.as_ref().is_some_and(|server| server.server_id == id))?;
+    let problem = format!("{id} is also used by {}", duplicate.name);
+    Some(Message::new(problem).with_hint("give each server its own server_id in my.cnf"))
 }
 
-/// Describes the restore on the member `name`, and its next command. `None` if only that host has a trace of it.
+/// Describes the restore on the member `name`, with the next command as a hint. `restore` is `None` if ZooKeeper has no
+/// record of it, and only that host knows about it.
 pub fn restore(name: &str, restore: Option<&Restore>) -> Message {
     // The records do not show whether the subcommand has ended.
     describe_restore(name, restore, "unless it is still running, ")
@@ -244,7 +249,7 @@ pub fn stopped_restore(name: &str, restore: Option<&Restore>) -> Message {
     describe_restore(name, restore, "")
 }
 
-/// `caveat` begins each hint to repeat a subcommand.
+/// Describes the phase of a restore. `caveat` is put before each hint that says to repeat a subcommand.
 fn describe_restore(name: &str, restore: Option<&Restore>, caveat: &str) -> Message {
     const REJOIN: &str = "mysql-ha-agent restore --rejoin";
     const DISCARD: &str = "mysql-ha-agent restore --discard-later-writes";

@@ -35,20 +35,31 @@ pub(super) fn relax(
     backlog: Backlog,
     counted: &[Lock<'_>],
 ) -> Result<Option<MysqlAction>, RelaxError> {
-    let is_large = backlog.transactions >= MIN_TRANSACTIONS && backlog.duration().is_none_or(|t| t >= MIN_DURATION);
-    // Any other values are an operator's tuning.
-    let strict = ctx.facts().filter(|facts| facts.synced_commits && !is_relaxed(ctx));
-    let Some(facts) = strict.filter(|_| is_large) else {
+    let is_large =
+        backlog.transactions >= MIN_TRANSACTIONS && backlog.duration().is_none_or(|duration| duration >= MIN_DURATION);
+    if !is_large || is_relaxed(ctx) {
         return Ok(None);
-    };
+    }
+
+    let Some(facts) = ctx.facts() else { return Ok(None) };
+    // Settings that do not sync every commit are an operator's tuning.
+    if !facts.synced_commits {
+        return Ok(None);
+    }
+
     // Never risk the only candidate with all the data, or the server that is trusted without comparison.
-    let (received, mut votes) = (facts.received(), counted.iter().map(|(_, lock)| &lock.record));
-    if !votes.any(|vote| vote.name != ctx.me() && vote.priority > 0 && vote.received.contains(&received)) {
+    let received = facts.received();
+    let another_candidate_has_all = counted
+        .iter()
+        .map(|(_, lock)| &lock.record)
+        .any(|vote| vote.name != ctx.me() && vote.priority > 0 && vote.received.contains(&received));
+    if !another_candidate_has_all {
         return Err(RelaxError::OnlyCompleteCandidate);
     }
     if ctx.last_writer() == Some(ctx.me()) {
         return Err(RelaxError::LastPrimary);
     }
+
     Ok(Some(MysqlAction::RelaxFlushing {
         boot_id: ctx.view.config.boot_id.clone(),
     }))
@@ -59,8 +70,15 @@ pub(super) fn relax(
 /// A leader that catches up keeps the executor busy. So this one rule covers every way in which that ends: with an
 /// empty relay log, a lost election, a lost session or a restarted agent.
 pub(super) fn restore(ctx: &Context<'_>, outcome: &Outcome) -> Option<MysqlAction> {
-    let is_idle = !outcome.actions.iter().any(|action| matches!(action, Action::Mysql(_)));
-    (is_relaxed(ctx) && !was_interrupted(ctx) && ctx.healthy() && is_idle).then_some(MysqlAction::RestoreFlushing)
+    if !is_relaxed(ctx) || was_interrupted(ctx) {
+        return None;
+    }
+
+    let executor_is_busy = outcome.actions.iter().any(|action| matches!(action, Action::Mysql(_)));
+    if executor_is_busy || !ctx.healthy() {
+        return None;
+    }
+    Some(MysqlAction::RestoreFlushing)
 }
 
 /// Returns whether the settings may be relaxed, or commits may be unflushed.
@@ -70,7 +88,8 @@ pub(super) fn is_relaxed(ctx: &Context<'_>) -> bool {
 
 /// Returns whether the host has rebooted with unflushed commits.
 ///
-/// The last writer flushed before its claim and has not relaxed since. Only the removal of its state file was lost.
+/// This is never true of the last writer. It flushed before its claim and has not relaxed since, so the reboot lost
+/// only the removal of its state file.
 pub(super) fn was_interrupted(ctx: &Context<'_>) -> bool {
     let relaxed_in = ctx.view.server.relaxed_in.as_ref();
     relaxed_in.is_some_and(|boot_id| *boot_id != ctx.view.config.boot_id) && ctx.last_writer() != Some(ctx.me())

@@ -3,10 +3,6 @@
 //! This crate uses no clock, I/O, async, logging or randomness. Time is passed in, and actions are returned as data.
 //! Its API serves only the agent, and may change in any release.
 
-#![allow(
-    missing_docs,
-    reason = "the API is internal, and a name that says it all gets no comment"
-)]
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 // The crate is read with `--document-private-items`.
 #![allow(rustdoc::private_intra_doc_links)]

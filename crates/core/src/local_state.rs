@@ -60,7 +60,7 @@ pub(crate) struct LocalState {
     pub(crate) unreported_since: BTreeMap<String, Moment>,
     /// A switchover away from this server.
     pub(crate) switchover: Switchover,
-    /// Its hooks.
+    /// The hooks of that switchover.
     pub(crate) demotion_hooks: DemotionHooks,
     /// An old primary that lost its agent and is not proven read-only yet.
     pub(crate) unfenced: Option<String>,
@@ -74,7 +74,7 @@ pub(crate) struct LocalState {
     pub(crate) link: Option<Link>,
     /// Whether the standby can have been promoted unnoticed.
     pub(crate) witness: Witness,
-    /// The progress of an outside source.
+    /// The progress of an external source.
     pub(crate) source_samples: SourceSamples,
     /// The last known errant transactions.
     pub(crate) diverged: Option<Diverged>,
@@ -127,46 +127,55 @@ impl LocalState {
 
     /// Updates the state from the latest observations. Runs before every decision.
     pub(crate) fn observe(&mut self, ctx: &Context<'_>) {
-        self.had_lease |= ctx
-            .view
-            .lease
-            .as_ref()
-            .is_some_and(|lease| lease.writes_enabled && !lease.inherited);
+        if let Some(lease) = &ctx.view.lease
+            && lease.writes_enabled
+            && !lease.inherited
+        {
+            self.had_lease = true;
+        }
+
         policy::record_writable_epoch(ctx, &mut self.epochs);
         policy::record_primary_epoch(ctx, &mut self.epochs);
-        self.pause = policy::acknowledge(ctx, self.pause.as_ref());
+        self.pause = policy::pause_to_record(ctx, self.pause.as_ref());
+
         failsafe::observe(ctx, &mut self.failsafe_since);
         failsafe::observe_receiver(ctx, &mut self.receiver);
         if ctx.others_master().is_some() || ctx.exited() {
             self.missed_acks = None;
         }
+
         self.eligibility.observe(ctx);
         self.freshness.observe(ctx);
         self.history.observe(ctx);
         self.unmanaged.observe(ctx);
         self.switchover.observe(ctx);
+
         if let Some(topology) = ctx.topology() {
             self.link.clone_from(&topology.record.link);
         }
         self.witness.observe(ctx);
         self.source_samples.observe(ctx);
-        self.unreported_since.retain(|_, _| ctx.view.lease.is_some());
+
+        if ctx.view.lease.is_none() {
+            self.unreported_since.clear();
+        }
         clone::clear_if_finished(ctx, &mut self.cloning);
         restart::reset_backoff(ctx, &mut self.restart);
     }
 
     /// Returns whether mysqld has restarted since it was last writable.
     pub(crate) fn has_restarted(&self, ctx: &Context<'_>) -> bool {
-        let is_another = |(facts, writable): (&ServerFacts, &String)| facts.incarnation != *writable;
-        ctx.view
-            .server
-            .fence
-            .lifted_at()
-            .is_some_and(|at| ctx.started_after(at))
-            || ctx
-                .facts()
-                .zip(self.writable_incarnation.as_ref())
-                .is_some_and(is_another)
+        if let Some(unfenced_at) = ctx.view.server.fence.lifted_at()
+            && ctx.started_after(unfenced_at)
+        {
+            return true;
+        }
+
+        let Some(writable_incarnation) = &self.writable_incarnation else {
+            return false;
+        };
+        ctx.facts()
+            .is_some_and(|facts| facts.incarnation != *writable_incarnation)
     }
 
     /// Returns whether we enabled writes in this mysqld process and no fence has completed since. Commits may then

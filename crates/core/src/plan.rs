@@ -35,12 +35,17 @@ impl<'a> Plan<'a> {
     /// Adds the outcome of a rule, which is logged when it acts. A retry is not logged again.
     pub(crate) fn add(&mut self, rule: Rule, outcome: Option<Outcome>) {
         let Some(mut outcome) = outcome else { return };
-        let mut is_new = false;
+
+        let mut has_new_action = false;
         for action in std::mem::take(&mut outcome.actions) {
             let is_retry = self.report_failure(&action);
-            is_new |= self.act(action) && !is_retry;
+            let was_added = self.act(action);
+            if was_added && !is_retry {
+                has_new_action = true;
+            }
         }
-        if is_new {
+
+        if has_new_action {
             self.acting.push(outcome.by(rule));
         }
     }
@@ -60,10 +65,14 @@ impl<'a> Plan<'a> {
     /// Adds an action, unless it backs off or its executor is taken. Returns whether it was added.
     pub(crate) fn act(&mut self, action: Action) -> bool {
         let actions = &mut self.lead.outcome.actions;
-        let is_taken = action.executor().is_some() && actions.iter().any(|other| other.executor() == action.executor());
-        let is_added = self.ctx.is_due(&action) && !is_taken;
-        actions.extend(is_added.then_some(action));
-        is_added
+        let executor = action.executor();
+        let executor_is_taken = executor.is_some() && actions.iter().any(|other| other.executor() == executor);
+        if executor_is_taken || !self.ctx.is_due(&action) {
+            return false;
+        }
+
+        actions.push(action);
+        true
     }
 
     /// Adds a finding to the role's message, unless that already includes it.
@@ -80,7 +89,7 @@ impl<'a> Plan<'a> {
         *detail = std::mem::take(detail).and(finding);
     }
 
-    /// Reports that the last attempt at `action` failed, if it did.
+    /// Adds a finding if the last attempt at `action` failed and is being retried. Returns whether it added one.
     fn report_failure(&mut self, action: &Action) -> bool {
         let Action::Mysql(action) = action else { return false };
         let Some(failure) = self.ctx.attempts(action.kind()).retried_failure() else {
@@ -98,21 +107,20 @@ impl<'a> Plan<'a> {
             self.report(Some(failure));
             self.lead.outcome.needs_operator = true;
         }
+
         let Self { mut lead, acting, .. } = self;
         lead.outcome.urgent |= acting.iter().any(|ruling| ruling.outcome.urgent);
         lead.outcome.beside = acting;
         lead
     }
 
-    /// Returns the ruling of the first rule that acts, with the others beside it. The steady state if none does.
+    /// Returns the ruling of the first rule that acts, with the others beside it. If no rule acts, returns the role's
+    /// steady state.
     pub(crate) fn in_steady_state(mut self) -> Ruling {
         if !self.acting.is_empty() {
-            let Ruling { rule, outcome } = self.acting.remove(0);
-            self.lead = Outcome {
-                actions: self.lead.outcome.actions,
-                ..outcome
-            }
-            .by(rule);
+            let mut first = self.acting.remove(0);
+            first.outcome.actions = self.lead.outcome.actions;
+            self.lead = first;
         }
         self.beside_procedure()
     }

@@ -11,7 +11,6 @@
 //! account is evicted once its agent has been gone for a session timeout (`durability::eviction`). Its vote is missed
 //! only if the primary fails within about that time.
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -31,13 +30,21 @@ pub type Lock<'a> = (i64, &'a Versioned<Vote>);
 /// several locks, only the highest counts.
 pub(super) fn counted<'a>(locks: impl DoubleEndedIterator<Item = Lock<'a>>, topology_version: i32) -> Vec<Lock<'a>> {
     let mut voters = BTreeSet::new();
-    let mut counted: Vec<Lock<'a>> = locks
-        .rev()
+    let mut counted = Vec::new();
+    for (sequence, lock) in locks.rev() {
+        let vote = &lock.record;
         // A member that voted under an earlier version may have acknowledged commits since
         // (`docs/internals/hazards.md#3-stale-votes`).
-        .filter(|(_, lock)| lock.record.io_thread_stopped && lock.record.topology_version == topology_version)
-        .filter(|(_, lock)| voters.insert(lock.record.name.clone()))
-        .collect();
+        if !vote.io_thread_stopped || vote.topology_version != topology_version {
+            continue;
+        }
+
+        let is_voters_highest_lock = voters.insert(&vote.name);
+        if is_voters_highest_lock {
+            counted.push((sequence, lock));
+        }
+    }
+
     counted.reverse();
     counted
 }
@@ -54,14 +61,14 @@ pub(super) fn received(counted: &[Lock<'_>]) -> GtidSet {
         .fold(GtidSet::new(), |all, (_, lock)| all.union(&lock.record.received))
 }
 
-/// Returns the voter other than `me` that has the largest part of `missing`.
+/// Returns the voter other than `me` that has the largest part of `missing`, or `None` if none has any of it.
 pub(super) fn best_source<'a>(counted: &[Lock<'a>], me: &str, missing: &GtidSet) -> Option<Lock<'a>> {
-    let lacks = |lock: &Lock<'_>| missing.subtract(&lock.1.record.received).count();
+    let missing_after_fetch = |vote: &Vote| missing.subtract(&vote.received).count();
     counted
         .iter()
         .filter(|(_, lock)| lock.record.name != me)
-        .filter(|lock| lacks(lock) < missing.count())
-        .min_by_key(|lock| lacks(lock))
+        .filter(|(_, lock)| missing_after_fetch(&lock.record) < missing.count())
+        .min_by_key(|(_, lock)| missing_after_fetch(&lock.record))
         .copied()
 }
 
@@ -81,7 +88,7 @@ pub(crate) enum Shortfall {
         absent: Vec<String>,
         /// The voters that do not count because of their incarnation.
         rejected: Vec<String>,
-        /// The last writer, unless it is among those.
+        /// The last writer, unless it has voted and is among `rejected`.
         last_writer: Option<String>,
     },
 }
@@ -160,46 +167,53 @@ impl fmt::Display for Shortfall {
 /// for an incarnation that may have lost data. The leader can fetch from such a voter, but does not count its vote
 /// (`docs/internals/hazards.md#7-relay-log-loss`).
 pub(super) fn check(counted: &[Lock<'_>], durability: &Durability, last_writer: Option<&str>) -> Result<(), Shortfall> {
-    let votes = || counted.iter().map(|(_, lock)| &lock.record);
-    let counts = |vote: &Vote| durability.retains_all(&vote.name, &vote.incarnation);
-    let is_last_writer = |vote: &Vote| last_writer == Some(&vote.name);
-    // The source has whatever the next leader of a standby lacks.
-    if durability.mode != DurabilityMode::Lossless || votes().any(|vote| is_last_writer(vote) && counts(vote)) {
+    // Only `lossless` needs a quorum. For a standby, the source has whatever its next leader lacks.
+    if durability.mode != DurabilityMode::Lossless {
         return Ok(());
     }
+
+    let mut voters = Vec::new();
+    let mut rejected = Vec::new();
+    for (_, lock) in counted {
+        let vote = &lock.record;
+        let is_last_writer = last_writer == Some(&vote.name);
+        let retains_all = durability.retains_all(&vote.name, &vote.incarnation);
+        if is_last_writer && retains_all {
+            return Ok(());
+        }
+
+        voters.push(vote.name.as_str());
+        if !retains_all && (is_last_writer || durability.sync.contains(&vote.name)) {
+            rejected.push(vote.name.clone());
+        }
+    }
+
     if durability.degraded || durability.sync.is_empty() {
         return Err(Shortfall::NeedsLastWriter(last_writer.map(str::to_owned)));
     }
-    let (have, needed, sync) = (
-        sync_set_votes(counted, durability),
-        durability.votes_needed(),
-        &durability.sync,
-    );
+
+    let have = sync_set_votes(counted, durability);
+    let needed = durability.votes_needed();
     if have >= needed {
         return Ok(());
     }
-    let rejected = votes().filter(|vote| (sync.contains(&vote.name) || is_last_writer(vote)) && !counts(vote));
+
+    let absent = durability.sync.iter().filter(|name| !voters.contains(&name.as_str()));
+    let absent_last_writer = last_writer.filter(|name| !voters.contains(name));
     Err(Shortfall::TooFewVotes {
         have,
         needed,
-        sync: sync.clone(),
-        absent: sync
-            .iter()
-            .filter(|name| !votes().any(|vote| vote.name == **name))
-            .cloned()
-            .collect(),
-        rejected: rejected.map(|vote| vote.name.clone()).collect(),
-        last_writer: last_writer.filter(|_| !votes().any(is_last_writer)).map(str::to_owned),
+        sync: durability.sync.clone(),
+        absent: absent.cloned().collect(),
+        rejected,
+        last_writer: absent_last_writer.map(str::to_owned),
     })
 }
 
 /// Applies [`check`] with the durability settings and the last writer of the current view.
 pub(super) fn check_current(ctx: &Context<'_>, counted: &[Lock<'_>]) -> Result<(), Shortfall> {
-    check(
-        counted,
-        &ctx.counted_by().ok_or(Shortfall::UnknownSyncSet)?,
-        ctx.last_writer(),
-    )
+    let durability = ctx.counted_by().ok_or(Shortfall::UnknownSyncSet)?;
+    check(counted, &durability, ctx.last_writer())
 }
 
 /// Returns how many votes count towards the quorum.
@@ -229,33 +243,31 @@ pub(crate) struct Ranking<'a> {
 }
 
 impl<'a> Ranking<'a> {
-    /// Returns an agent's ranking. `no_ops` are ignored, because they say nothing about who is ahead.
+    /// Returns an agent's ranking, or `None` if it has not reported on its server. `no_ops` are ignored, because they
+    /// say nothing about who is ahead.
     pub(crate) fn of(agent: &'a AgentRecord, no_ops: &GtidSet) -> Option<Self> {
         let server = agent.server.as_ref()?;
-        let (received, backlog) = (
-            server.received().subtract(no_ops),
-            Backlog::of(server, &server.retrieved),
-        );
         Some(Self {
             name: &agent.name,
             priority: agent.priority,
-            received,
-            backlog,
+            received: server.received().subtract(no_ops),
+            backlog: Backlog::of(server, &server.retrieved),
         })
     }
 
+    /// Returns whether this replica is the better candidate. The first criterion that differs decides.
     fn is_ahead_of(&self, other: &Ranking<'_>) -> bool {
-        let key = |ranking: &Ranking<'_>| {
-            (
-                ranking.priority > 0,
-                ranking.received.count(),
-                ranking.priority,
-                Reverse(ranking.backlog.order()),
-            )
-        };
-        key(self)
-            .cmp(&key(other))
-            .then_with(|| other.name.cmp(self.name))
+        let by_may_lead = (self.priority > 0).cmp(&(other.priority > 0));
+        let by_more_received = self.received.count().cmp(&other.received.count());
+        let by_higher_priority = self.priority.cmp(&other.priority);
+        let by_shorter_backlog = other.backlog.order().cmp(&self.backlog.order());
+        let by_earlier_name = other.name.cmp(self.name);
+
+        by_may_lead
+            .then(by_more_received)
+            .then(by_higher_priority)
+            .then(by_shorter_backlog)
+            .then(by_earlier_name)
             .is_gt()
     }
 }

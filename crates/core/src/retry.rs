@@ -1,4 +1,4 @@
-//! When anything is tried again. Each purpose has one [`Retry`] policy, and all of them are listed here.
+//! Retry delays and backoff. Each purpose has one [`Retry`] policy, and all of them are listed here.
 //!
 //! A busy executor drops requests, so a rule repeats its MySQL action in every step until [`Attempts`] shows a result.
 //! If [`after_failure`] lists the action, the controller withholds it after a failure, and the upkeep reports that
@@ -141,11 +141,10 @@ const fn secs(seconds: u64) -> Duration {
 impl Retry {
     /// Returns the delay that applies after `tries` attempts, as a fixed policy.
     pub(crate) fn after(self, tries: u32) -> Self {
-        every(if tries > self.doublings {
-            self.finally
-        } else {
-            self.delay * (1 << tries)
-        })
+        if tries > self.doublings {
+            return every(self.finally);
+        }
+        every(self.delay * 2_u32.pow(tries))
     }
 
     /// Returns when the attempt after one at `last` is due.
@@ -159,8 +158,8 @@ impl Retry {
     }
 }
 
-/// Returns whether the repair of a cleared fault, last seen at `seen`, can be forgotten. Without attempts that is true
-/// at once, so something that an operator stops right afterwards gets the full first delay.
+/// Returns whether the backoff for a cleared fault, last seen at `seen`, can be reset. If no repair was attempted, it
+/// is reset at once, so that something that an operator stops right afterwards gets the full first delay.
 pub(crate) fn is_forgotten(tries: u32, seen: Moment, now: Moment) -> bool {
     tries == 0 || now.since(seen) > RESET_AFTER
 }
@@ -230,11 +229,13 @@ impl<'a> Attempts<'a> {
             .is_some_and(|retry| !self.is_due(retry))
     }
 
-    /// Returns the failure for which the action is withheld, until a retry has returned.
+    /// Returns the last failure while the action is withheld for it or is being retried. Returns `None` if the
+    /// controller does not retry this kind of action, or the failure is too old to report.
     pub(crate) fn retried_failure(self) -> Option<&'a Failure> {
-        let retry = after_failure(self.failure()?)?;
-        self.failure()
-            .filter(|_| self.returned_within(retry.delay + REPORT_FOR))
+        let failure = self.failure()?;
+        let retry = after_failure(failure)?;
+        let is_recent = self.returned_within(retry.delay + REPORT_FOR);
+        is_recent.then_some(failure)
     }
 }
 

@@ -15,22 +15,18 @@ use crate::model::snapshot::ClusterSnapshot;
 /// Returns whether a member has `replica.sync: false` or is in maintenance. Without an agent, `topology` has the
 /// setting.
 pub(crate) fn is_configured(snapshot: &ClusterSnapshot, name: &str) -> bool {
-    let recorded = || {
-        snapshot
-            .topology
-            .record()?
-            .members
-            .get(name)
-            .map(|member| member.non_sync)
-    };
     // A restarted agent reports before it has read its maintenance.
-    snapshot.maintenance_of(name).is_some()
-        || snapshot
-            .agents
-            .get(name)
-            .map(|agent| agent.record.non_sync)
-            .or_else(recorded)
-            .unwrap_or(false)
+    if snapshot.maintenance_of(name).is_some() {
+        return true;
+    }
+    if let Some(agent) = snapshot.agents.get(name) {
+        return agent.record.non_sync;
+    }
+
+    let Some(topology) = snapshot.topology.record() else {
+        return false;
+    };
+    topology.members.get(name).is_some_and(|member| member.non_sync)
 }
 
 /// Like [`is_configured`] for the local server, whose configuration may be newer than its record.
@@ -57,6 +53,7 @@ pub(crate) fn is_local_outside(ctx: &Context<'_>) -> bool {
     is_local(ctx) && !is_listed(&ctx.view.snapshot, ctx.me())
 }
 
+/// Returns whether `topology` lists a member in the sync set.
 pub(crate) fn is_listed(snapshot: &ClusterSnapshot, name: &str) -> bool {
     snapshot
         .topology
@@ -68,12 +65,17 @@ pub(crate) fn is_listed(snapshot: &ClusterSnapshot, name: &str) -> bool {
 /// to fetch from it (`docs/internals/hazards.md#26-replica-ahead-of-the-winner`).
 pub(crate) fn vote_is_wanted(ctx: &Context<'_>, name: &str) -> bool {
     let snapshot = &ctx.view.snapshot;
+    if is_listed(snapshot, name) {
+        return true;
+    }
+
     // The last writer may be the only server with every write, and the last claimer the only one with the floor.
-    let has_led = ctx.last_writer() == Some(name) || ctx.lease_node().is_some_and(|lease| lease.record.name == name);
-    let request = policy::manual_promotion(ctx).map(|request| &request.record);
-    is_listed(snapshot, name)
-        || has_led
-        || request.is_some_and(|request| all_vote(snapshot, &request.to, request.force))
+    let is_last_claimer = ctx.lease_node().is_some_and(|lease| lease.record.name == name);
+    if ctx.last_writer() == Some(name) || is_last_claimer {
+        return true;
+    }
+
+    policy::manual_promotion(ctx).is_some_and(|request| all_vote(snapshot, &request.record.to, request.record.force))
 }
 
 /// Returns whether non-sync replicas vote in a manual promotion of `target`. They may have the only remaining copy.
@@ -84,35 +86,46 @@ pub(crate) fn all_vote(snapshot: &ClusterSnapshot, target: &str, force: bool) ->
 /// Returns why commits would block indefinitely after a switchover to `to`, with a hint. An old primary usually takes
 /// the target's place in the sync set, but a non-sync one does not.
 pub(crate) fn why_commits_would_block(ctx: &Context<'_>, topology: &Topology, to: &str) -> Option<Message> {
-    let (snapshot, durability) = (&ctx.view.snapshot, &topology.durability);
-    let primary = topology
-        .primary
-        .as_deref()
-        .filter(|primary| is_outside(snapshot, primary))?;
-    let waits = durability.is_enforced() && ctx.agent(to)?.never_degrades;
-    let may_acknowledge = |name: &&String| {
-        *name != to && !is_outside(snapshot, name) && ctx.server_of(name).is_some_and(|server| server.healthy)
-    };
-    let replicas = topology.members.keys().filter(may_acknowledge).count();
-    (waits && !durability.is_enough(replicas)).then(|| {
-        Message::new(format!(
-            "commits on {to} would block: {replicas} of {} required replicas could acknowledge",
-            durability.ack_count()
-        ))
-        .with_hint(format!(
-            "set replica.sync: true on {primary}, or degrade.allow_times above 0 on {to}, and reload"
-        ))
-    })
+    let snapshot = &ctx.view.snapshot;
+    let durability = &topology.durability;
+    let primary = topology.primary.as_deref()?;
+    if !is_outside(snapshot, primary) {
+        return None;
+    }
+
+    let target = ctx.agent(to)?;
+    let waits_indefinitely = durability.is_enforced() && target.never_degrades;
+    if !waits_indefinitely {
+        return None;
+    }
+
+    let replicas = topology
+        .members
+        .keys()
+        .filter(|name| *name != to && !is_outside(snapshot, name))
+        .filter(|name| ctx.server_of(name).is_some_and(|server| server.healthy))
+        .count();
+    if durability.is_enough(replicas) {
+        return None;
+    }
+
+    let problem = format!(
+        "commits on {to} would block: {replicas} of {} required replicas could acknowledge",
+        durability.ack_count()
+    );
+    let hint = format!("set replica.sync: true on {primary}, or degrade.allow_times above 0 on {to}, and reload");
+    Some(Message::new(problem).with_hint(hint))
 }
 
 /// Updates [`Member::non_sync`]. It is set only once the member is known not to acknowledge, because an absent member
 /// with that mark is left out of every later sync set.
 pub(crate) fn record(members: &mut BTreeMap<String, Member>, sync: &[String], ctx: &Context<'_>) {
     for (name, member) in members {
-        let reported = ctx
-            .server_of(name)
-            .map(|server| is_configured(&ctx.view.snapshot, name) && !server.acknowledges);
-        member.non_sync = !sync.contains(name) && reported.unwrap_or(member.non_sync);
+        if sync.contains(name) {
+            member.non_sync = false;
+        } else if let Some(server) = ctx.server_of(name) {
+            member.non_sync = is_configured(&ctx.view.snapshot, name) && !server.acknowledges;
+        }
     }
 }
 
@@ -127,23 +140,26 @@ pub(crate) fn source_uuid<'a>(snapshot: &'a ClusterSnapshot, agent: &AgentRecord
 
 /// Returns why the `replica.source` of `name` is invalid: it is not a member, or it closes a cycle.
 pub fn invalid_source(snapshot: &ClusterSnapshot, name: &str, source: &str) -> Option<Message> {
-    if snapshot
-        .topology
-        .record()
-        .is_some_and(|topology| !topology.members.contains_key(source))
+    if let Some(topology) = snapshot.topology.record()
+        && !topology.members.contains_key(source)
     {
         let hint = format!("correct replica.source on {name} and reload");
         return Some(Message::new(format!("replica.source {source} is not a cluster member")).with_hint(hint));
     }
+
+    // Follow the sources until one repeats. A chain that ends before that is valid.
     let mut chain = vec![name];
     let mut next = source;
     while !chain.contains(&next) {
         chain.push(next);
         next = snapshot.agents.get(next)?.record.replica_source.as_deref()?;
     }
+
     // A cycle further up is refused by its own members, which then replicate from the primary.
-    (next == name).then(|| {
-        let problem = format!("replica.source forms a cycle ({} -> {name})", chain.join(" -> "));
-        Message::new(problem).with_hint("remove replica.source on one of these hosts and reload")
-    })
+    if next != name {
+        return None;
+    }
+
+    let problem = format!("replica.source forms a cycle ({} -> {name})", chain.join(" -> "));
+    Some(Message::new(problem).with_hint("remove replica.source on one of these hosts and reload"))
 }

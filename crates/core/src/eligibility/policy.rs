@@ -77,7 +77,9 @@ struct Nanoseconds(u64);
 /// An epoch in which a primary enabled writes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WritableEpoch {
+    /// The epoch's number in `topology`.
     pub epoch: u64,
+    /// The name of its primary. Empty if that was already lost when this agent first saw the epoch.
     pub primary: String,
     /// When this agent first saw it, on its own clock.
     #[serde(with = "Nanoseconds")]
@@ -109,11 +111,8 @@ pub fn paused_lease(ctx: &Context<'_>) -> bool {
 
 /// Returns when a pause expires. Counts from when we first saw it, so the result is never too early.
 fn end_of(pause: &Versioned<Pause>) -> Moment {
-    let ms = pause
-        .record
-        .for_ms
-        .map_or(Lease::FOREVER_MS, |ms| ms.min(Lease::FOREVER_MS));
-    pause.first_seen + Duration::from_millis(ms)
+    let requested_ms = pause.record.for_ms.unwrap_or(Lease::FOREVER_MS);
+    pause.first_seen + Duration::from_millis(requested_ms.min(Lease::FOREVER_MS))
 }
 
 /// Returns whether the requested duration of a pause has elapsed.
@@ -134,20 +133,19 @@ pub(crate) fn pause_requested(ctx: &Context<'_>) -> bool {
 pub(crate) fn paused(ctx: &Context<'_>) -> Option<Message> {
     let lease = &ctx.lease_node()?.record;
     let operation = lease.paused.as_ref()?;
-    let request = ctx
-        .view
-        .snapshot
-        .pause
-        .present()
-        .filter(|pause| pause.record.operation == *operation);
-    match request {
+    let latest_request = ctx.view.snapshot.pause.present();
+    let request = latest_request.filter(|pause| pause.record.operation == *operation);
+
+    let is_in_effect = if lease.released {
         // A lease released during a pause has no expiry. Use the pause's, or elections would be blocked forever.
-        Some(pause) if paused_lease(ctx) || (lease.released && !is_over(ctx, pause)) => {
-            Some(describe(lease, Some(&pause.record)))
-        }
-        None if paused_lease(ctx) => Some(describe(lease, None)),
-        _ => None,
+        request.is_some_and(|pause| !is_over(ctx, pause))
+    } else {
+        paused_lease(ctx)
+    };
+    if !is_in_effect {
+        return None;
     }
+    Some(describe(lease, request.map(|pause| &pause.record)))
 }
 
 /// Describes a paused lease. `pause` is the request, or `None` if it has been withdrawn.
@@ -162,49 +160,58 @@ pub(crate) fn describe(lease: &Lease, pause: Option<&Pause>) -> Message {
              certainly powered off)"
         ));
     };
+
     let why = if pause.reason.is_empty() {
         String::new()
     } else {
         format!(" ({})", pause.reason)
     };
-    let end = pause
-        .for_ms
-        .map_or_else(String::new, |ms| format!(", for at most {} s", ms / 1000));
+    let end = match pause.for_ms {
+        Some(ms) => format!(", for at most {} s", ms / 1000),
+        None => String::new(),
+    };
     Message::new(format!("failover paused since {}{why}{end}", pause.at.0)).with_hint("mysql-ha-agent resume")
 }
 
 /// Returns what prevents an automatic promotion of this server, if anything. Manual promotions ignore it.
 pub(crate) fn promotion_blocker(ctx: &Context<'_>, epochs: &Epochs) -> Option<Blocker> {
-    let config = &ctx.view.config;
     if let Some(why) = paused(ctx) {
         return Some((Reason::Paused, why));
     }
     if ctx.view.server.manually_fenced {
-        return Some((
-            Reason::ManualFence,
-            Message::new("the server is manually fenced").with_hint("mysql-ha-agent unfence"),
-        ));
+        let why = Message::new("the server is manually fenced").with_hint("mysql-ha-agent unfence");
+        return Some((Reason::ManualFence, why));
     }
+
+    // Resuming the role is no failover, so neither the mode nor the cooldown applies.
     if ctx.last_writer() == Some(ctx.me()) {
-        // This applies only until another member takes over and becomes the last writer.
-        return (ctx.view.server.fence.completed() == Some(Reason::ManualReadOnly)).then(|| {
-            let text =
-                Message::new("the server was manually set read-only and no other member took over").with_hint(format!(
-                    "SET GLOBAL super_read_only=OFF, read_only=OFF, or run 'promote {}'",
-                    ctx.me()
-                ));
-            (Reason::ManualReadOnly, text)
-        });
+        return manual_read_only(ctx);
     }
-    if config.mode == Mode::Manual {
-        let text = Message::new("failover.mode is manual").with_hint("mysql-ha-agent promote NAME");
-        return Some((Reason::NotAutomatic, text));
+
+    if ctx.view.config.mode == Mode::Manual {
+        let why = Message::new("failover.mode is manual").with_hint("mysql-ha-agent promote NAME");
+        return Some((Reason::NotAutomatic, why));
     }
-    let cooldown = describe_cooldown(cooldown_left(ctx, epochs)?);
-    Some((
-        Reason::NotAutomatic,
-        Message::new(cooldown).with_hint("run 'promote NAME' to skip the wait"),
-    ))
+    if let Some(left) = cooldown_left(ctx, epochs) {
+        let why = Message::new(describe_cooldown(left)).with_hint("run 'promote NAME' to skip the wait");
+        return Some((Reason::NotAutomatic, why));
+    }
+    None
+}
+
+/// Returns a blocker if an operator has set this server, the last writer, read-only. It applies only until another
+/// member takes over and becomes the last writer.
+fn manual_read_only(ctx: &Context<'_>) -> Option<Blocker> {
+    if ctx.view.server.fence.completed() != Some(Reason::ManualReadOnly) {
+        return None;
+    }
+
+    let hint = format!(
+        "SET GLOBAL super_read_only=OFF, read_only=OFF, or run 'promote {}'",
+        ctx.me()
+    );
+    let why = Message::new("the server was manually set read-only and no other member took over").with_hint(hint);
+    Some((Reason::ManualReadOnly, why))
 }
 
 pub(crate) fn describe_cooldown(left: Duration) -> String {
@@ -218,42 +225,59 @@ pub(crate) fn describe_cooldown(left: Duration) -> String {
 pub(crate) fn cooldown_left(ctx: &Context<'_>, epochs: &Epochs) -> Option<Duration> {
     let topology = &ctx.topology()?.record;
     let writable = epochs.writable.as_ref()?;
+    if !writable.failover {
+        return None;
+    }
+
     // The cooldown guards against faults that move with the primary role. Skip it after a manual fence, and if the
     // primary served few or no writes: it could not enable them, or failed before it was published.
-    let unpublished = ctx.last_writer() != topology.last_writer.as_deref();
-    let given_up = matches!(
+    let was_never_published = ctx.last_writer() != topology.last_writer.as_deref();
+    let gave_up_role = matches!(
         topology.reason,
         Reason::ManualFence | Reason::Restoring | Reason::CannotEnableWrites
     );
-    let exempt = topology.primary.is_none() && (unpublished || given_up);
-    let left = (writable.at + ctx.view.config.cooldown).until(ctx.now);
-    (writable.failover && !exempt && !left.is_zero()).then_some(left)
+    if topology.primary.is_none() && (was_never_published || gave_up_role) {
+        return None;
+    }
+
+    let ends_at = writable.at + ctx.view.config.cooldown;
+    if ctx.now >= ends_at {
+        return None;
+    }
+    Some(ends_at.until(ctx.now))
 }
 
 /// Records when this agent first sees that an epoch has enabled writes.
 pub(crate) fn record_writable_epoch(ctx: &Context<'_>, epochs: &mut Epochs) {
-    let Some(topology) = ctx.connected().and_then(|_| ctx.topology()) else {
-        return;
-    };
-    let topology = &topology.record;
-    let previous = epochs.writable.as_ref();
-    // A winner that died before it was published still recorded `writes_enabled` in its lease.
-    let lease = ctx.lease_node().map(|lease| &lease.record);
-    let unpublished = lease
-        .filter(|lease| lease.writes_enabled && lease.epoch == topology.epoch)
-        .map(|lease| &lease.name);
-    let primary = topology.primary.as_ref().or(unpublished);
-    if previous.is_some_and(|previous| previous.epoch >= topology.epoch || primary.is_none()) {
+    if ctx.connected().is_none() {
         return;
     }
-    // If the primary is already lost, `reason` describes that loss. The epoch may then have begun with a failover.
-    let failover = topology.reason.is_failover();
-    let same_primary = primary.is_some() && previous.is_some_and(|previous| primary == Some(&previous.primary));
+    let Some(topology) = ctx.view.snapshot.topology.record() else {
+        return;
+    };
+
+    // A winner that died before it was published still recorded `writes_enabled` in its lease.
+    let lease = ctx.lease_node().map(|lease| &lease.record);
+    let writer_in_lease = lease
+        .filter(|lease| lease.writes_enabled && lease.epoch == topology.epoch)
+        .map(|lease| &lease.name);
+    let primary = topology.primary.as_ref().or(writer_in_lease);
+
+    let previous = epochs.writable.as_ref();
+    if let Some(previous) = previous {
+        let is_new_writable_epoch = topology.epoch > previous.epoch && primary.is_some();
+        if !is_new_writable_epoch {
+            return;
+        }
+    }
+
+    let is_same_primary = previous.is_some_and(|previous| primary == Some(&previous.primary));
     epochs.writable = Some(WritableEpoch {
         epoch: topology.epoch,
         primary: primary.cloned().unwrap_or_default(),
         at: ctx.now,
-        failover: failover && !same_primary,
+        // If the primary is already lost, `reason` describes that loss. The epoch may then have begun with a failover.
+        failover: topology.reason.is_failover() && !is_same_primary,
     });
 }
 
@@ -268,11 +292,10 @@ pub(crate) fn last_seen_epoch(ctx: &Context<'_>, epochs: &Epochs) -> Option<u64>
 
 /// Records that the local server was read while it was the primary of the newest epoch.
 pub(crate) fn record_primary_epoch(ctx: &Context<'_>, epochs: &mut Epochs) {
-    let led = epochs
-        .writable
-        .as_ref()
-        .is_some_and(|writable| writable.primary == *ctx.me());
-    if let Some(epoch) = last_seen_epoch(ctx, epochs).filter(|_| led) {
+    if let Some(writable) = &epochs.writable
+        && writable.primary == ctx.me()
+        && let Some(epoch) = last_seen_epoch(ctx, epochs)
+    {
         epochs.last_primary_epoch = Some(epoch);
     }
 }
@@ -282,53 +305,76 @@ pub(crate) fn failover_blocker(ctx: &Context<'_>) -> Option<Blocker> {
     if manual_promotion(ctx).is_some() || ctx.view.server.manually_fenced {
         return None;
     }
+
     if let Some(why) = paused(ctx) {
         return Some((Reason::Paused, why));
     }
-    let manual = ctx.view.config.mode == Mode::Manual;
-    let text = Message::new("failover.mode is manual, so this server remains the primary")
-        .with_hint("wait for the server to recover, or run 'promote NAME'");
-    manual.then_some((Reason::NotAutomatic, text))
+    if ctx.view.config.mode == Mode::Manual {
+        let why = Message::new("failover.mode is manual, so this server remains the primary")
+            .with_hint("wait for the server to recover, or run 'promote NAME'");
+        return Some((Reason::NotAutomatic, why));
+    }
+    None
 }
 
-/// Returns the unexpired pause from `control/pause` that our lease should record. Only a complete view changes the
-/// result, so that a ZooKeeper disconnect does not cancel a pause.
-pub(crate) fn acknowledge(ctx: &Context<'_>, recorded: Option<&PauseTerm>) -> Option<PauseTerm> {
-    if ctx.connected().is_none() || ctx.view.snapshot.lease.is_unreadable() {
-        return recorded.cloned();
+/// Returns the unexpired pause from `control/pause` that our lease should record. `previous` is the result of the last
+/// step. Only a complete view changes it, so that a ZooKeeper disconnect does not cancel a pause.
+pub(crate) fn pause_to_record(ctx: &Context<'_>, previous: Option<&PauseTerm>) -> Option<PauseTerm> {
+    let snapshot = &ctx.view.snapshot;
+    if ctx.connected().is_none() || snapshot.lease.is_unreadable() {
+        return previous.cloned();
     }
-    let lease = ctx
-        .lease_node()
-        .filter(|lease| lease.record.name == ctx.me() && !lease.record.released);
-    lease.and_then(|lease| {
+
+    let lease = &ctx.lease_node()?.record;
+    if lease.name != ctx.me() || lease.released {
+        return None;
+    }
+
+    let pause = if snapshot.pause.is_unreadable() {
         // Only `resume` or its expiry ends a pause whose request has become unreadable.
-        if ctx.view.snapshot.pause.is_unreadable() {
-            let is_inherited = lease
-                .record
-                .sent
-                .as_ref()
-                .is_none_or(|sent| sent.instance != ctx.view.config.instance);
-            let operation = lease.record.paused.clone().filter(|_| is_inherited);
-            let inherited = operation.map(|operation| PauseTerm {
-                operation,
-                until: ctx.lease_over_at(),
-            });
-            return recorded.cloned().or(inherited).filter(|pause| ctx.now < pause.until);
+        match previous {
+            Some(previous) => previous.clone(),
+            None => inherited_pause(ctx, lease)?,
         }
-        let pause = ctx.view.snapshot.pause.present()?;
-        let requested_end = end_of(pause);
-        // If the previous agent process recorded this pause, continue with the remaining time.
-        let in_lease = lease.record.paused.as_ref() == Some(&pause.record.operation);
-        let until = if in_lease {
-            requested_end.min(ctx.lease_over_at())
-        } else {
-            requested_end
-        };
-        let current = recorded.filter(|current| current.operation == pause.record.operation);
-        let until = current.map_or(until, |current| current.until);
-        (ctx.now < until).then(|| PauseTerm {
-            operation: pause.record.operation.clone(),
-            until,
-        })
+    } else {
+        requested_pause(ctx, lease, previous)?
+    };
+    (ctx.now < pause.until).then_some(pause)
+}
+
+/// Returns the pause that a previous agent process has recorded in our `lease`, if any.
+fn inherited_pause(ctx: &Context<'_>, lease: &Lease) -> Option<PauseTerm> {
+    let written_by_this_process = lease
+        .sent
+        .as_ref()
+        .is_some_and(|sent| sent.instance == ctx.view.config.instance);
+    if written_by_this_process {
+        return None;
+    }
+
+    Some(PauseTerm {
+        operation: lease.paused.clone()?,
+        until: ctx.lease_over_at(),
+    })
+}
+
+/// Returns the pause that `control/pause` requests, if any. A pause that is already known as `previous` keeps its end.
+fn requested_pause(ctx: &Context<'_>, lease: &Lease, previous: Option<&PauseTerm>) -> Option<PauseTerm> {
+    let request = ctx.view.snapshot.pause.present()?;
+    let operation = &request.record.operation;
+    if let Some(previous) = previous
+        && previous.operation == *operation
+    {
+        return Some(previous.clone());
+    }
+
+    let mut until = end_of(request);
+    // If the previous agent process recorded this pause, continue with the remaining time.
+    if lease.paused.as_ref() == Some(operation) {
+        until = until.min(ctx.lease_over_at());
+    }
+    Some(PauseTerm {
+        operation: operation.clone(),
+        until,
     })
 }

@@ -1,81 +1,89 @@
 //! Whether the replicas could attach to a new primary, according to the rehearsals that their agents publish
-//! (`docs/reference/readiness.md#rehearsals`).
+//! (`docs/reference/readiness.md#rehearsals`). In a rehearsal, an agent logs in to another member as a replica would.
 
 use super::{non_sync, stalls};
 use crate::model::message::Message;
 use crate::model::records::{AgentRecord, IneligibleKind, Rehearsal, ServerRecord, Topology};
 use crate::model::snapshot::ClusterSnapshot;
 
-/// A replica that is not proven to be able to attach.
+/// Why a replica is not proven to be able to attach to a source.
 #[derive(Debug)]
-pub(crate) struct Break {
-    /// The server has refused it. Otherwise evidence is missing.
+pub(crate) struct Obstacle {
+    /// True if a server has refused the attempt, and false if evidence is merely missing.
     pub(crate) refused: bool,
     pub(crate) why: Message,
 }
 
+impl Obstacle {
+    fn refused(why: Message) -> Self {
+        Self { refused: true, why }
+    }
+
+    fn unproven(why: impl Into<Message>) -> Self {
+        Self {
+            refused: false,
+            why: why.into(),
+        }
+    }
+}
+
 /// Returns why an agent could not change its own server.
-pub(crate) fn local_obstacle(agent: &AgentRecord) -> Option<Break> {
-    let why = agent.server.as_ref()?.rehearsals.as_ref()?.source.obstacle.as_ref()?;
-    Some(Break {
-        refused: true,
-        why: why
-            .clone()
-            .context(format!("{} could not change its role or source", agent.name)),
-    })
+pub(crate) fn local_obstacle(agent: &AgentRecord) -> Option<Obstacle> {
+    let rehearsals = agent.server.as_ref()?.rehearsals.as_ref()?;
+    let why = rehearsals.source.obstacle.clone()?;
+    let subject = format!("{} could not change its role or source", agent.name);
+    Some(Obstacle::refused(why.context(subject)))
 }
 
 /// Returns why `replica` may be unable to replicate from `source`. An agent that does not rehearse is trusted.
-pub(crate) fn between(replica: &AgentRecord, source: &str) -> Option<Break> {
-    if let Some(found) = local_obstacle(replica) {
-        return Some(found);
+pub(crate) fn between(replica: &AgentRecord, source: &str) -> Option<Obstacle> {
+    if let Some(obstacle) = local_obstacle(replica) {
+        return Some(obstacle);
     }
+
     let name = &replica.name;
     let server = replica.server.as_ref()?;
-    let (refused, why) = match server.rehearsals.as_ref()?.results.get(source) {
+    let rehearsals = server.rehearsals.as_ref()?;
+
+    let obstacle = match rehearsals.results.get(source) {
         // The channel has options that the agent cannot imitate, so it must work too.
         Some(Rehearsal::Passed) => {
-            let error = server
-                .source
-                .as_ref()
-                .filter(|channel| !channel.io_running)?
-                .error
-                .as_ref()?;
-            (
-                false,
-                Message::new(format!(
-                    "{name} may be unable to replicate from {source}, because its channel fails: {error}"
-                )),
-            )
+            let channel = server.source.as_ref()?;
+            if channel.io_running {
+                return None;
+            }
+            let error = channel.error.as_ref()?;
+            Obstacle::unproven(format!(
+                "{name} may be unable to replicate from {source}, because its channel fails: {error}"
+            ))
         }
-        Some(Rehearsal::Refused(why)) => (
-            true,
-            why.clone().context(format!("{name} could not replicate from {source}")),
-        ),
-        Some(Rehearsal::Unproven(why)) => (
-            false,
-            why.clone()
-                .context(format!("{name} may be unable to replicate from {source}")),
-        ),
-        Some(Rehearsal::Silent) => (
-            false,
-            Message::new(format!("the agent on {source} has stopped reporting")),
-        ),
-        None => (
-            false,
-            Message::new(format!("{name} has not tested its login on {source} yet")),
-        ),
+        Some(Rehearsal::Refused(why)) => {
+            let subject = format!("{name} could not replicate from {source}");
+            Obstacle::refused(why.clone().context(subject))
+        }
+        Some(Rehearsal::Unproven(why)) => {
+            let subject = format!("{name} may be unable to replicate from {source}");
+            Obstacle::unproven(why.clone().context(subject))
+        }
+        Some(Rehearsal::Silent) => Obstacle::unproven(format!("the agent on {source} has stopped reporting")),
+        None => Obstacle::unproven(format!("{name} has not tested its login on {source} yet")),
     };
-    Some(Break { refused, why })
+    Some(obstacle)
 }
 
 /// Returns whether a member's agent will attach it to no primary until an operator has acted.
 pub(crate) fn is_excluded(topology: &Topology, agent: &AgentRecord) -> bool {
-    let Some((member, server)) = topology.members.get(&agent.name).zip(agent.server.as_ref()) else {
+    let Some(member) = topology.members.get(&agent.name) else {
         return false;
     };
-    let excludes = |kind| matches!(kind, IneligibleKind::Filters | IneligibleKind::ApplierUntil);
-    member.server_uuid != server.server_uuid || server.ineligible.iter().any(|problem| excludes(problem.kind))
+    let Some(server) = &agent.server else { return false };
+
+    let was_replaced = member.server_uuid != server.server_uuid;
+    let has_excluding_problem = server
+        .ineligible
+        .iter()
+        .any(|problem| matches!(problem.kind, IneligibleKind::Filters | IneligibleKind::ApplierUntil));
+    was_replaced || has_excluding_problem
 }
 
 /// Returns whether a replica's data conflicts with its last source. It may still fit the next one.
@@ -92,14 +100,16 @@ pub(crate) fn future_replicas<'a>(snapshot: &'a ClusterSnapshot, candidate: &str
 
 /// Returns the members that have an agent and are allowed to acknowledge the commits of `source`, in any condition.
 pub(crate) fn allowed_replicas<'a>(snapshot: &'a ClusterSnapshot, source: &str) -> Vec<&'a AgentRecord> {
-    let members = snapshot
-        .topology
-        .record()
-        .into_iter()
-        .flat_map(|topology| topology.members.keys());
-    let allowed = members.filter(|name| *name != source && !non_sync::is_outside(snapshot, name));
-    allowed
-        .filter_map(|name| Some(&snapshot.agents.get(name)?.record))
+    let Some(topology) = snapshot.topology.record() else {
+        return Vec::new();
+    };
+
+    topology
+        .members
+        .keys()
+        .filter(|name| *name != source && !non_sync::is_outside(snapshot, name))
+        .filter_map(|name| snapshot.agents.get(name))
+        .map(|node| &node.record)
         .collect()
 }
 
@@ -108,6 +118,7 @@ pub(crate) fn possible_replicas<'a>(snapshot: &'a ClusterSnapshot, source: &str)
     let Some(topology) = snapshot.topology.record() else {
         return Vec::new();
     };
+
     let is_usable = |server: &ServerRecord| server.healthy && !has_diverged(server);
     let mut replicas = allowed_replicas(snapshot, source);
     replicas.retain(|agent| !is_excluded(topology, agent) && agent.server.as_ref().is_some_and(is_usable));
@@ -115,23 +126,23 @@ pub(crate) fn possible_replicas<'a>(snapshot: &'a ClusterSnapshot, source: &str)
     replicas
 }
 
-/// Returns a break that would leave `candidate` with fewer replicas than the ack count.
-pub(crate) fn obstacle(snapshot: &ClusterSnapshot, candidate: &str) -> Option<Break> {
-    if let Some(found) = local_obstacle(&snapshot.agents.get(candidate)?.record) {
-        return Some(found);
+/// Returns why `candidate` could not change its role, or would have fewer replicas than the ack count because some
+/// cannot attach to it. A refusal is reported in preference to missing evidence.
+pub(crate) fn obstacle(snapshot: &ClusterSnapshot, candidate: &str) -> Option<Obstacle> {
+    let agent = &snapshot.agents.get(candidate)?.record;
+    if let Some(obstacle) = local_obstacle(agent) {
+        return Some(obstacle);
     }
+
     let replicas = future_replicas(snapshot, candidate);
-    let breaks: Vec<Break> = replicas
+    let obstacles: Vec<Obstacle> = replicas
         .iter()
         .filter_map(|replica| between(replica, candidate))
         .collect();
-    let is_enough = snapshot
-        .topology
-        .record()?
-        .durability
-        .is_enough(replicas.len() - breaks.len());
-    breaks
-        .into_iter()
-        .filter(|_| !is_enough)
-        .max_by_key(|found| found.refused)
+
+    let proven_replicas = replicas.len() - obstacles.len();
+    if snapshot.topology.record()?.durability.is_enough(proven_replicas) {
+        return None;
+    }
+    obstacles.into_iter().max_by_key(|obstacle| obstacle.refused)
 }

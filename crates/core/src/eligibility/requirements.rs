@@ -1,5 +1,5 @@
-//! What the agent requires of MySQL's global variables. `check` reports every row, `init` corrects or refuses those
-//! that have an [`Init`], and `problems::settings` disqualifies a server for the three named ones.
+//! What the agent requires of MySQL's global variables. `check` reports every requirement, and `init` corrects or
+//! refuses those that have an [`Init`]. `problems::settings` disqualifies a server for the three that have a constant.
 
 use std::collections::BTreeMap;
 
@@ -7,20 +7,27 @@ use self::Need::{Advised, Always, Lossless};
 use crate::model::message::Message;
 use crate::model::records::DurabilityMode;
 
+/// A requirement on the value of one global variable.
 #[derive(Debug, Clone, Copy)]
 pub struct Requirement {
-    /// The rule of `check`. The rows of one rule are adjacent.
+    /// The rule under which `check` reports it.
     pub rule: &'static str,
+    /// When the requirement must be met.
     pub need: Need,
+    /// The variable's name in MySQL.
     pub variable: &'static str,
+    /// Returns whether a value meets the requirement.
     accepts: fn(&str) -> bool,
-    /// The fix. With [`Init::Refuse`], only the change to `my.cnf`.
+    /// The hint for an unsuitable value. With [`Init::Refuse`], it has only the change to `my.cnf`.
     pub fix: &'static str,
+    /// What `init` does about an unsuitable value. `None` if this table leaves it to `check`.
     pub init: Option<Init>,
 }
 
+/// When a requirement must be met.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need {
+    /// It is required with any `failover.durability`.
     Always,
     /// The `lossless` guarantee depends on it.
     Lossless,
@@ -60,12 +67,12 @@ impl Requirement {
 
     /// Describes the unsuitable value. Does not show statements, which may hold secrets.
     pub fn finding(&self, variables: &BTreeMap<String, String>) -> Message {
-        match variables.get(self.variable) {
-            Some(value) if self.fix != UNSEEN_SQL => {
-                Message::new(format!("{}={value}", self.variable)).with_hint(self.hint())
-            }
-            _ => Message::new(format!("{} is set", self.variable)).with_hint(self.hint()),
-        }
+        let holds_statements = self.fix == UNSEEN_SQL;
+        let problem = match variables.get(self.variable) {
+            Some(value) if !holds_statements => format!("{}={value}", self.variable),
+            _ => format!("{} is set", self.variable),
+        };
+        Message::new(problem).with_hint(self.hint())
     }
 
     const fn init(self, init: Init) -> Self {
@@ -76,6 +83,7 @@ impl Requirement {
     }
 }
 
+/// Builds an entry of [`ALL`] that has no [`Init`].
 const fn row(
     rule: &'static str,
     need: Need,
@@ -120,7 +128,7 @@ pub const SERVER_RULE: &str = "mysql-server";
 
 const RISKY: &str = "risky-settings";
 const APPLIER: &str = "applier-speed";
-/// Its rows matter only with `flow_control.max_catch_up`.
+/// The rule of `check` whose requirements matter only with `flow_control.max_catch_up`.
 pub const FLOW_CONTROL_RULE: &str = "flow-control";
 const GTIDS: &str = "set it to ON in my.cnf";
 const SYNC: &str = "set it to 1 in my.cnf, or a host crash can lose acknowledged writes";
@@ -147,6 +155,7 @@ pub(super) const PERFORMANCE_SCHEMA: Requirement = row(
 )
 .init(Init::Refuse);
 
+/// All requirements. Those of one rule are adjacent.
 #[rustfmt::skip] // keep the table compact
 pub const ALL: &[Requirement] = &[
     row("gtid-mode", Always, "gtid_mode", is_on, GTIDS),

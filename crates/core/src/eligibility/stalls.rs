@@ -25,7 +25,8 @@ pub(crate) fn cannot_attach(agent: &AgentRecord) -> bool {
     cannot_write(agent) || is_silent(agent)
 }
 
-/// A denied login says nothing about the server.
+/// Returns whether the agent has been unable to read its server. A denied login does not count, because it says nothing
+/// about the server's condition.
 fn is_silent(agent: &AgentRecord) -> bool {
     let mut problems = agent.server.iter().flat_map(|server| &server.ineligible);
     !agent.login_denied && problems.any(|problem| problem.kind == IneligibleKind::Unobserved)

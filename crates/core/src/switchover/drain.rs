@@ -39,15 +39,25 @@ impl Drain {
     /// announcement. Returns whether the drain is complete.
     pub fn observe(&mut self, elapsed: Duration, latest: &BTreeSet<Transaction>) -> bool {
         let is_first = self.sample.is_none();
+        let is_within_notice = elapsed < NOTICE;
         let sample = self.sample.get_or_insert_default();
-        if is_first || elapsed < NOTICE {
-            if !latest.is_subset(sample) {
+
+        if is_first || is_within_notice {
+            let has_new_activity = !latest.is_subset(sample);
+            if has_new_activity {
                 self.active_at = Some(elapsed);
             }
             sample.clone_from(latest);
         }
-        let is_quiet = elapsed >= NOTICE || self.active_at.is_none_or(|at| elapsed >= at + QUIET);
-        is_quiet && !latest.intersection(sample).any(|transaction| transaction.open)
+
+        let was_just_active = self.active_at.is_some_and(|active_at| elapsed < active_at + QUIET);
+        if is_within_notice && was_just_active {
+            return false;
+        }
+
+        // Transactions that began after the notice are not in `sample`.
+        let mut awaited = latest.intersection(sample);
+        awaited.all(|transaction| !transaction.open)
     }
 }
 

@@ -24,11 +24,14 @@ pub(super) struct WritesDisabled {
 /// `super_read_only` already reads ON while `SET GLOBAL` waits for in-flight commits (seen on 9.7). An earlier probe
 /// could omit those commits from the final set.
 pub(super) fn writes_disabled(ctx: &Context<'_>, since: Moment) -> Option<WritesDisabled> {
-    ctx.view.server.fence.completed()?;
-    let facts = ctx
-        .facts()
-        .filter(|facts| facts.super_read_only && ctx.read_since_fence())?;
-    (ctx.facts_at()? > since).then(|| WritesDisabled {
+    let facts = ctx.facts()?;
+    let statement_has_returned = ctx.view.server.fence.completed().is_some();
+    let reading_is_fresh = ctx.read_since_fence() && ctx.facts_at()? > since;
+    if !statement_has_returned || !reading_is_fresh || !facts.super_read_only {
+        return None;
+    }
+
+    Some(WritesDisabled {
         final_set: facts.executed.clone(),
     })
 }
@@ -39,8 +42,10 @@ pub(super) fn replication_stopped(ctx: &Context<'_>, since: Moment) -> Result<Wr
     upstream::stopped(ctx, since).map(|final_set| WritesDisabled { final_set })
 }
 
-/// Evidence that the standby's leader has executed the final set from sound feeders, and could take over.
-pub(super) struct StandbyCaughtUp(GtidSet);
+/// Evidence that the standby leader has executed the final set from healthy upstream replicas, and could take over.
+pub(super) struct StandbyCaughtUp {
+    final_set: GtidSet,
+}
 
 /// Returns the evidence from a report that arrived after `since`, or else what is missing.
 pub(super) fn standby_caught_up(
@@ -49,25 +54,38 @@ pub(super) fn standby_caught_up(
     since: Moment,
 ) -> Result<StandbyCaughtUp, Message> {
     let remote = &ctx.view.server.remote;
-    let leader = remote
+    let report_is_fresh = remote.agent.as_ref().is_some_and(|agent| agent.first_seen > since);
+    let has_final_set = remote
         .head
         .as_ref()
-        .filter(|_| remote.agent.as_ref().is_some_and(|agent| agent.first_seen > since));
-    if !leader.is_some_and(|leader| leader.executed.contains(&final_set)) {
+        .is_some_and(|leader| leader.executed.contains(&final_set));
+    if !report_is_fresh || !has_final_set {
         return Err("the standby has not applied the last transactions".into());
     }
-    let obstacle = ctx.link().and_then(|link| report::of_standby(ctx, link).obstacle);
-    obstacle
-        .or_else(|| trust::unproven_feeder(ctx, &final_set).map(Message::new))
-        .map_or(Ok(StandbyCaughtUp(final_set)), Err)
+
+    if let Some(link) = ctx.link()
+        && let Some(obstacle) = report::of_standby(ctx, link).obstacle
+    {
+        return Err(obstacle);
+    }
+    if let Some(why) = trust::unproven_feeder(ctx, &final_set) {
+        return Err(Message::new(why));
+    }
+    Ok(StandbyCaughtUp { final_set })
 }
 
-/// Makes this cluster the standby, and offers the writes to the other side. There is no way back but a site switchover
-/// or a forced promotion, because the other side may accept at any time.
+/// Makes this cluster the standby, and hands over to the other side. Only another site switchover or a forced promotion
+/// can undo that, because the other side may accept at any time. Returns `None` unless we are a link's active side.
 pub(super) fn release_site(request: Request<'_>, caught_up: StandbyCaughtUp, drain: DrainRecord) -> Option<Outcome> {
     let Request { ctx, node, topology } = request;
-    let link = sides::offering(ctx.link().filter(|_| ctx.is_active_side())?, caught_up.0);
+    if !ctx.is_active_side() {
+        return None;
+    }
+
+    let link = sides::offering(ctx.link()?, caught_up.final_set);
     let text = format!("site switchover: writes are disabled; handing over to {}", link.remote);
+    let incident_detail = format!("{text}, as asked by {}", node.record.by);
+
     let next = sides::as_standby(&topology.record, link, Reason::Switchover, ctx.view.wall.clone());
     let done = SwitchoverRequest {
         progress: Progress::Done,
@@ -77,21 +95,15 @@ pub(super) fn release_site(request: Request<'_>, caught_up: StandbyCaughtUp, dra
     let ops = vec![
         Op::set_topology(next, topology.version),
         Op::Set(Path::Switchover, Record::Switchover(done), node.version),
-        incident(
-            ctx,
-            Reason::SiteSwitchover,
-            ctx.me(),
-            format!("{text}, as asked by {}", node.record.by),
-        ),
+        incident(ctx, Reason::SiteSwitchover, ctx.me(), incident_detail),
     ];
-    Some(
-        Outcome::wait(Role::Replica, Reason::Switchover, text)
-            .write(Purpose::Members, ops)
-            .urgent(),
-    )
+
+    let outcome = Outcome::wait(Role::Replica, Reason::Switchover, text);
+    Some(outcome.write(Purpose::Members, ops).urgent())
 }
 
-/// Releases the lease to the target with the final GTID set, in one transaction.
+/// Releases the lease to the target with the final GTID set, in one transaction. Returns `None` if we have no `master`
+/// or lease to release.
 pub(super) fn release(
     request: Request<'_>,
     switchover: &ActiveSwitchover,
@@ -108,6 +120,7 @@ pub(super) fn release(
         final_set: disabled.final_set,
         hold_ms: milliseconds(hold),
     };
+
     let next = topology::handed_over(&topology.record, ctx, handover);
     let released = SwitchoverRequest {
         progress: Progress::Released,
@@ -120,6 +133,7 @@ pub(super) fn release(
         released_lease(ctx)?,
         Op::Set(Path::Switchover, Record::Switchover(released), node.version),
     ];
+
     let text = format!("switchover: writes are disabled; handing over to {}", switchover.to);
     Some(
         Outcome::wait(Role::Replica, Reason::Switchover, text)

@@ -25,7 +25,7 @@ pub use self::validation::{Obstacle, TARGET_PROBE_INTERVAL, obstacle};
 pub(super) use self::validation::{max_target_lag, target_probed_at, target_silence};
 
 use self::handover::WritesDisabled;
-use self::state::{ActiveSwitchover, Attempt, Phase, Request};
+use self::state::{ActiveSwitchover, Attempt, Impact, Phase, Request};
 use super::context::Context;
 use super::decision::{Checked, Outcome, Ruling, require, try_rule};
 use super::durability::members::acknowledging_members;
@@ -46,6 +46,9 @@ const DRAIN_SLICE: Duration = Duration::from_millis(100);
 /// about 24 round trips, of which the handover hides 8 (`docs/internals/benchmarks.md#round-trips`).
 const ATTACH_TIME: Duration = Duration::from_millis(500);
 
+/// Replicas attach to the target early only if the request has more than this time left.
+const MIN_TIME_LEFT_TO_ATTACH: Duration = ATTACH_TIME.saturating_mul(4);
+
 /// How long one attempt to disable writes may block them.
 pub(crate) const DISABLE_WRITES_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -56,49 +59,32 @@ const TIMED_OUT: &str = "the deadline passed before the role could be released";
 
 /// Waits until the target is ready, and then hands over. `None` if there is no request.
 pub(super) fn step(ctx: &Context<'_>, state: &mut Switchover) -> Option<Ruling> {
-    try_rule!(
-        Rule::ValidateSwitchover,
-        validation::refuse_or_wait(Request::pending(ctx)?, state)
-    );
+    let request = Request::pending(ctx)?;
+    try_rule!(Rule::ValidateSwitchover, validation::refuse_or_wait(request, state));
     hand_over(ctx, state)
 }
 
-/// Drains the clients, disables writes and releases the lease. An arm returns what to do in its phase, or evaluates to
-/// the next phase, which begins in the same step.
+/// Drains the clients, disables writes and releases the lease. Returns `None` if no switchover is under way.
+///
+/// Each arm of the `match` either returns what to do in its phase, or evaluates to the next phase, which begins in the
+/// same step. `require!` and `try_rule!` return early while there is something to wait for.
 pub(super) fn hand_over(ctx: &Context<'_>, state: &mut Switchover) -> Option<Ruling> {
-    let (request, switchover, now) = (Request::pending(ctx)?, state.active.as_mut()?, ctx.now);
-    let is_announced = request.topology.record.draining;
+    let request = Request::pending(ctx)?;
+    let switchover = state.active.as_mut()?;
+    let now = ctx.now;
+
     loop {
         // Until it disables writes, an attempt goes on only while the target responds and no session is in the way.
-        if let Some(since) = switchover.phase.preparing_since()
-            && let Some(blocker) = require!(Rule::DrainClients, find_blocker(request, switchover, since))
-        {
-            switchover.phase = switchover.back_off(&blocker.why, false, now);
+        if let Some(since) = switchover.phase.preparing_since() {
+            let blocker = require!(Rule::DrainClients, find_blocker(request, switchover, since));
+            if let Some(blocker) = blocker {
+                switchover.phase = switchover.back_off(&blocker.why, Impact::WritesContinued, now);
+            }
         }
+
         switchover.phase = match switchover.phase.clone() {
-            // A standby has no writes to drain.
-            Phase::AwaitingTarget if ctx.standby().is_some() => {
-                let drain = DrainRecord {
-                    ms: 0,
-                    timed_out: false,
-                };
-                Phase::DisablingWrites {
-                    attempt: Attempt {
-                        began: now,
-                        demotion: None,
-                    },
-                    since: now,
-                    drain,
-                }
-            }
-            Phase::AwaitingTarget => Phase::CheckingBlockers { since: now },
-            Phase::CheckingBlockers { since } => {
-                let demotion = pre_demote::new_attempt(ctx, &switchover.operation, &switchover.to);
-                Phase::Preparing(Attempt {
-                    began: since,
-                    demotion: demotion.filter(|_| ctx.view.config.demotion_hooks),
-                })
-            }
+            Phase::AwaitingTarget => first_phase(ctx),
+            Phase::CheckingBlockers { since } => Phase::Preparing(new_attempt(ctx, switchover, since)),
             Phase::Preparing(attempt) => {
                 try_rule!(Rule::DrainClients, prepare(request, switchover, &attempt));
                 Phase::Draining {
@@ -106,8 +92,9 @@ pub(super) fn hand_over(ctx: &Context<'_>, state: &mut Switchover) -> Option<Rul
                     announced: now,
                 }
             }
+
             // The write that ended an earlier attempt's announcement has arrived late.
-            Phase::Draining { attempt, .. } if !is_announced => Phase::Preparing(attempt),
+            Phase::Draining { attempt, .. } if !request.is_announced() => Phase::Preparing(attempt),
             Phase::Draining { attempt, announced } => {
                 let drain = require!(Rule::DrainClients, await_drain(request, switchover, announced));
                 Phase::DisablingWrites {
@@ -116,19 +103,19 @@ pub(super) fn hand_over(ctx: &Context<'_>, state: &mut Switchover) -> Option<Rul
                     drain,
                 }
             }
-            Phase::DisablingWrites { since, drain, .. } => {
-                let failure = ctx.attempts(MysqlKind::DisableWrites).failure();
-                if let Some(failure) = failure.filter(|failure| failure.at >= since) {
-                    switchover.back_off(&failure.why, failure.touched, now)
-                } else if ctx.standby().is_some() && now >= since + HANDOVER_TIMEOUT {
-                    return Some(roll_back(request, switchover, TIMED_OUT.into()).by(Rule::HandOver));
-                } else {
-                    let disabled = require!(Rule::DisableWrites, disable_writes(request, switchover, since));
-                    switchover.deadline = switchover.deadline.min(since + HANDOVER_TIMEOUT);
-                    // The release is repeated until ZooKeeper shows it.
-                    return Some(release(request, switchover, disabled, since, drain)?.by(Rule::HandOver));
+
+            Phase::DisablingWrites { since, drain, .. } => match ctx.attempts(MysqlKind::DisableWrites).failure() {
+                Some(failure) if failure.at >= since => {
+                    let impact = if failure.touched {
+                        Impact::WritesBlocked
+                    } else {
+                        Impact::WritesContinued
+                    };
+                    switchover.back_off(&failure.why, impact, now)
                 }
-            }
+                _ => return disable_writes_and_release(request, switchover, since, drain),
+            },
+
             Phase::BackingOff { until } if now < until => {
                 return Some(await_retry(request, switchover).by(Rule::DisableWrites));
             }
@@ -137,125 +124,215 @@ pub(super) fn hand_over(ctx: &Context<'_>, state: &mut Switchover) -> Option<Rul
     }
 }
 
-/// Returns the result of the check for blocking sessions, in an attempt that began at `since`.
+/// Returns the phase that begins once the target is ready.
+fn first_phase(ctx: &Context<'_>) -> Phase {
+    if ctx.standby().is_none() {
+        return Phase::CheckingBlockers { since: ctx.now };
+    }
+
+    // A standby has no writes to drain.
+    Phase::DisablingWrites {
+        attempt: Attempt {
+            began: ctx.now,
+            demotion: None,
+        },
+        since: ctx.now,
+        drain: DrainRecord {
+            ms: 0,
+            timed_out: false,
+        },
+    }
+}
+
+/// Creates an attempt, with the argument for the demotion hooks if any are configured.
+fn new_attempt(ctx: &Context<'_>, switchover: &ActiveSwitchover, began: Moment) -> Attempt {
+    let demotion = if ctx.view.config.demotion_hooks {
+        pre_demote::new_attempt(ctx, &switchover.operation, &switchover.to)
+    } else {
+        None
+    };
+    Attempt { began, demotion }
+}
+
+/// Checks for sessions that would block read-only, in an attempt that began at `since`. Returns the check's failure, or
+/// `Ok(None)` if it has passed. `Err` is what to do while waiting for the target, for replicas or for the check.
 fn find_blocker<'a>(
     request: Request<'a>,
     switchover: &mut ActiveSwitchover,
     since: Moment,
 ) -> Checked<Option<&'a Failure>> {
     let ctx = request.ctx;
-    let attached = (!request.node.record.attach.is_empty()).then(|| request.node.first_seen + ATTACH_TIME);
-    switchover.has_attached |= attached.is_some();
+    let replicas_are_attaching = !request.node.record.attach.is_empty();
+    if replicas_are_attaching {
+        switchover.has_attached = true;
+    }
+
     // Every further step would make clients wait for a target that may be dead.
     if validation::overdue(ctx, &switchover.to) > Duration::ZERO {
-        return Err(request.attach(request.report("waiting for it to respond"), Vec::new()));
+        return Err(request.recall_replicas(request.report("waiting for it to respond")));
     }
-    if attached.is_some_and(|attached| ctx.now < attached) {
-        return Err(request.report("waiting for replicas to attach to it"));
+
+    let mut check_since = since;
+    if replicas_are_attaching {
+        let attached_at = request.node.first_seen + ATTACH_TIME;
+        if ctx.now < attached_at {
+            return Err(request.report("waiting for replicas to attach to it"));
+        }
+        // The check is repeated after that wait.
+        check_since = since.max(attached_at);
     }
-    // The check is repeated after that wait.
-    match ctx
-        .attempts(MysqlKind::CheckBlockers)
-        .since(since.max(attached.unwrap_or(since)))
-        .result()
-    {
+
+    match ctx.attempts(MysqlKind::CheckBlockers).since(check_since).result() {
+        Some(Ok(_)) => Ok(None),
+        Some(Err(failure)) => Ok(Some(failure)),
         // After the announcement the check has passed, if only in an earlier attempt.
-        None if !request.topology.record.draining => Err(request
+        None if request.is_announced() => Ok(None),
+        None => Err(request
             .report("checking for blocking sessions")
             .mysql(MysqlAction::CheckBlockers)),
-        result => Ok(result.and_then(Result::err)),
     }
 }
 
-/// Attaches replicas to the target or waits for `hooks.pre_demote`, and then tells clients to drain.
+/// Attaches replicas to the target or waits for `hooks.pre_demote`, and then tells clients to drain. Returns `None`
+/// once all of that is done.
 fn prepare(request: Request<'_>, switchover: &ActiveSwitchover, attempt: &Attempt) -> Option<Outcome> {
-    let is_announced = request.topology.record.draining;
-    if let Some(replicas) = early_replicas(request, switchover).filter(|_| !is_announced) {
+    if !request.is_announced()
+        && let Some(replicas) = early_replicas(request, switchover)
+    {
         return Some(request.attach(request.report("telling replicas to attach to it"), replicas));
     }
-    if attempt
-        .demotion
-        .as_ref()
-        .is_some_and(|demotion| !pre_demote::has_succeeded(request.ctx, demotion))
+
+    if let Some(demotion) = &attempt.demotion
+        && !pre_demote::has_succeeded(request.ctx, demotion)
     {
         // An interrupted attempt may have left its announcement, which would hold clients while the hooks run.
-        return Some(request.announce(request.report("waiting for hooks.pre_demote"), false));
+        return Some(request.release_clients(request.report("waiting for hooks.pre_demote")));
     }
-    (!is_announced).then(|| request.announce(request.report("telling clients to drain"), true))
+
+    if !request.is_announced() {
+        return Some(request.announce(request.report("telling clients to drain")));
+    }
+    None
 }
 
 /// Chooses the replicas that will acknowledge the target's first commit, if enough others acknowledge ours until then
 /// (`docs/internals/hazards.md#31-early-attach`). That happens at most once per request, and not if time is short.
-fn early_replicas(Request { ctx, topology, node }: Request<'_>, switchover: &ActiveSwitchover) -> Option<Vec<String>> {
+fn early_replicas(request: Request<'_>, switchover: &ActiveSwitchover) -> Option<Vec<String>> {
+    let ctx = request.ctx;
     // Before the hook, commits would depend on the target while it runs. After it, a drained proxy would have to wait.
-    if ctx.view.config.demotion_hooks || switchover.has_attached || node.record.site {
+    if ctx.view.config.demotion_hooks {
         return None;
     }
-    let durability = &topology.record.durability;
-    let count = usize::try_from(durability.ack_count()).ok()?;
-    // The record of a dead host remains until its session expires.
-    let is_alive = |name: &str| {
-        ctx.view
-            .snapshot
-            .agents
-            .get(name)
-            .is_some_and(|it| it.first_seen > switchover.started)
-    };
-    let mut replicas: Vec<String> = acknowledging_members(ctx, durability).cloned().collect();
-    replicas.retain(|name| durability.counts_on(name) && is_alive(name));
-    let has_spare = replicas.len() >= 2 * count && ctx.facts()?.semi_sync.waits_for_exactly(durability.ack_count());
-    let can_log_in = |name: &str| {
-        ctx.agent(name)
-            .is_some_and(|it| rehearsals::between(it, &switchover.to).is_none())
-    };
-    replicas.retain(|name| *name != switchover.to && can_log_in(name));
-    let is_worthwhile = switchover.tries == 0 && ctx.now + ATTACH_TIME * 4 < switchover.deadline;
-    replicas
-        .get(..count)
-        .filter(|_| has_spare && is_worthwhile)
-        .map(<[String]>::to_vec)
+
+    let is_repeat = switchover.has_attached || switchover.tries > 0;
+    let has_time = ctx.now + MIN_TIME_LEFT_TO_ATTACH < switchover.deadline;
+    if request.node.record.site || is_repeat || !has_time {
+        return None;
+    }
+
+    let durability = &request.topology.record.durability;
+    if !ctx.facts()?.semi_sync.waits_for_exactly(durability.ack_count()) {
+        return None;
+    }
+
+    let mut acknowledging = 0;
+    let mut movable = Vec::new();
+    for name in acknowledging_members(ctx, durability) {
+        let Some(agent) = ctx.view.snapshot.agents.get(name) else {
+            continue;
+        };
+        // The record of a dead host remains until its session expires.
+        let is_alive = agent.first_seen > switchover.started;
+        if !is_alive || !durability.counts_on(name) {
+            continue;
+        }
+
+        acknowledging += 1;
+        let can_log_in = rehearsals::between(&agent.record, &switchover.to).is_none();
+        if *name != switchover.to && can_log_in {
+            movable.push(name.clone());
+        }
+    }
+
+    // This server and the target each need `ack_count` replicas.
+    let ack_count = usize::try_from(durability.ack_count()).ok()?;
+    if acknowledging < 2 * ack_count || movable.len() < ack_count {
+        return None;
+    }
+    movable.truncate(ack_count);
+    Some(movable)
 }
 
-/// Waits for open transactions, and returns how that went.
+/// Waits for open transactions. Once they have ended or the time is up, returns how long that took.
 fn await_drain(request: Request<'_>, switchover: &ActiveSwitchover, announced: Moment) -> Checked<DrainRecord> {
     let ctx = request.ctx;
     // Leave half of the request's remaining time for the handover.
-    let until = announced
-        + ctx
-            .view
-            .config
-            .drain_timeout
-            .min(switchover.deadline.until(announced) / 2);
+    let time_left = switchover.deadline.until(announced);
+    let drain_deadline = announced + ctx.view.config.drain_timeout.min(time_left / 2);
+
     let is_drained = ctx.actions().drained == Some(announced);
-    if is_drained || ctx.now >= until {
+    if is_drained || ctx.now >= drain_deadline {
         return Ok(DrainRecord {
             ms: milliseconds(ctx.now.since(announced)),
             timed_out: !is_drained,
         });
     }
-    let limit = until.until(ctx.now).min(DRAIN_SLICE);
-    Err(request
-        .report("waiting for open transactions and routers")
-        .mysql(MysqlAction::Drain { announced, limit }))
+
+    let limit = drain_deadline.until(ctx.now).min(DRAIN_SLICE);
+    let outcome = request.report("waiting for open transactions and routers");
+    Err(outcome.mysql(MysqlAction::Drain { announced, limit }))
 }
 
-/// Makes the server read-only, which was first requested at `since`.
-fn disable_writes(request: Request<'_>, switchover: &ActiveSwitchover, since: Moment) -> Checked<WritesDisabled> {
-    if request.ctx.standby().is_some() {
-        let report = |action| request.report("applying the relay log").mysql(action);
-        return handover::replication_stopped(request.ctx, since).map_err(report);
+/// Runs the phase `DisablingWrites`, which began at `since`. It ends with a release, or a rollback at the deadline.
+fn disable_writes_and_release(
+    request: Request<'_>,
+    switchover: &mut ActiveSwitchover,
+    since: Moment,
+    drain: DrainRecord,
+) -> Option<Ruling> {
+    let ctx = request.ctx;
+    let handover_deadline = since + HANDOVER_TIMEOUT;
+    if ctx.standby().is_some() && ctx.now >= handover_deadline {
+        return Some(roll_back(request, switchover, TIMED_OUT.into()).by(Rule::HandOver));
     }
-    handover::writes_disabled(request.ctx, since).ok_or_else(|| {
-        let limit = (switchover.deadline.until(request.ctx.now) / 2).min(DISABLE_WRITES_TIMEOUT);
-        request
-            .report("disabling writes")
-            .mysql(MysqlAction::DisableWrites { limit })
-    })
+
+    let disabled = require!(Rule::DisableWrites, disable_writes(request, switchover, since));
+    switchover.deadline = switchover.deadline.min(handover_deadline);
+
+    // The release is repeated until ZooKeeper shows it.
+    let outcome = if request.node.record.site {
+        release_to_standby(request, switchover, disabled, since, drain)?
+    } else if ctx.now >= switchover.deadline {
+        roll_back(request, switchover, TIMED_OUT.into())
+    } else {
+        handover::release(request, switchover, disabled, drain)?
+    };
+    Some(outcome.by(Rule::HandOver))
 }
 
-/// Gives up the role or the site, or rolls back at the deadline. An offer to the standby cannot be taken back, so it
-/// waits until that has caught up.
-fn release(
+/// Makes the server read-only, which was first requested at `since`. A standby leader stops replicating instead.
+/// Returns the evidence once that is done, and until then the next action.
+fn disable_writes(request: Request<'_>, switchover: &ActiveSwitchover, since: Moment) -> Checked<WritesDisabled> {
+    let ctx = request.ctx;
+    if ctx.standby().is_some() {
+        return handover::replication_stopped(ctx, since)
+            .map_err(|action| request.report("applying the relay log").mysql(action));
+    }
+
+    if let Some(disabled) = handover::writes_disabled(ctx, since) {
+        return Ok(disabled);
+    }
+
+    let time_left = switchover.deadline.until(ctx.now);
+    let limit = (time_left / 2).min(DISABLE_WRITES_TIMEOUT);
+    Err(request
+        .report("disabling writes")
+        .mysql(MysqlAction::DisableWrites { limit }))
+}
+
+/// Hands over to the standby, or rolls back at the deadline. That handover cannot be undone, so it waits until the
+/// standby has caught up.
+fn release_to_standby(
     request: Request<'_>,
     switchover: &mut ActiveSwitchover,
     disabled: WritesDisabled,
@@ -263,26 +340,19 @@ fn release(
     drain: DrainRecord,
 ) -> Option<Outcome> {
     let is_late = request.ctx.now >= switchover.deadline;
-    if !request.node.record.site && !is_late {
-        return handover::release(request, switchover, disabled, drain);
-    }
-    match request
-        .node
-        .record
-        .site
-        .then(|| handover::standby_caught_up(request.ctx, disabled, since))
-    {
-        Some(Ok(caught_up)) if !is_late => handover::release_site(request, caught_up, drain),
-        Some(Err(why)) if !is_late => Some(request.report(why.context("writes are disabled; waiting"))),
-        Some(Err(why)) => Some(roll_back(request, switchover, why)),
-        _ => Some(roll_back(request, switchover, TIMED_OUT.into())),
+    match handover::standby_caught_up(request.ctx, disabled, since) {
+        Ok(_) if is_late => Some(roll_back(request, switchover, TIMED_OUT.into())),
+        Ok(caught_up) => handover::release_site(request, caught_up, drain),
+        Err(why) if is_late => Some(roll_back(request, switchover, why)),
+        Err(why) => Some(request.report(why.context("writes are disabled; waiting"))),
     }
 }
 
 /// Answers the request as undone. We still hold `master`, so `primary::read_only` will re-enable writes.
 fn roll_back(request: Request<'_>, switchover: &mut ActiveSwitchover, why: Message) -> Outcome {
     // Record that writes were blocked, so that validation gives the same answer if this one is lost.
-    switchover.phase = switchover.back_off(&why, true, request.ctx.now);
+    switchover.phase = switchover.back_off(&why, Impact::WritesBlocked, request.ctx.now);
+
     let outcome = Outcome::wait(
         Role::Primary,
         Reason::SwitchoverUndone,
@@ -296,10 +366,11 @@ fn roll_back(request: Request<'_>, switchover: &mut ActiveSwitchover, why: Messa
 /// Recalls the replicas and releases the clients until the next attempt.
 fn await_retry(request: Request<'_>, switchover: &ActiveSwitchover) -> Outcome {
     let why = switchover.failure.clone().unwrap_or_default();
-    let outcome = request.attach(request.report(why.context("retrying until the timeout")), Vec::new());
+    let outcome = request.recall_replicas(request.report(why.context("retrying until the timeout")));
+
     // If the server is still read-only, writes must be enabled first. The steady primary then releases the clients.
     if request.ctx.writable() {
-        request.announce(outcome, false)
+        request.release_clients(outcome)
     } else {
         outcome
     }
@@ -317,34 +388,34 @@ pub(super) fn is_exclusive(ctx: &Context<'_>, state: &Switchover) -> bool {
 /// Clears the state of a finished or abandoned switchover.
 pub(super) fn clear_if_finished(ctx: &Context<'_>, state: &mut Switchover) {
     let Some(switchover) = &state.active else { return };
-    let is_published = ctx
-        .topology()
-        .is_some_and(|topology| topology.record.primary.as_deref() == Some(ctx.me()));
-    if !is_published && !state.is_disabling_writes() && ctx.own_master().is_some() {
+    let primary = ctx.topology().and_then(|topology| topology.record.primary.as_deref());
+
+    let holds_master_unpublished = ctx.own_master().is_some() && primary != Some(ctx.me());
+    if holds_master_unpublished && !state.is_disabling_writes() {
         // The server became read-only for another reason, which `primary::read_only` handles.
         state.active = None;
         return;
     }
+
     let request = ctx.view.snapshot.switchover.record();
-    let finished = request.is_none_or(|request| {
-        request.operation != switchover.operation
-            || matches!(request.progress, Progress::Done | Progress::Refused | Progress::Undone)
+    let is_under_way = request.is_some_and(|request| {
+        let is_answered = matches!(request.progress, Progress::Done | Progress::Refused | Progress::Undone);
+        request.operation == switchover.operation && !is_answered
     });
-    if finished {
-        // Disconnect clients only now, so that they find the new primary at once and do not slow its promotion.
-        let has_successor = ctx.topology().is_some_and(|topology| {
-            topology
-                .record
-                .primary
-                .as_deref()
-                .is_some_and(|primary| primary != ctx.me())
-        });
-        let has_lost_writes = match request.is_some_and(|request| request.site) {
-            true => ctx.standby().is_some(),
-            false => has_successor && ctx.standby().is_none(),
-        };
-        let disconnect = has_lost_writes && state.is_disabling_writes() && ctx.view.config.kill_connections;
-        state.demoted_at = disconnect.then_some(ctx.now);
-        state.active = None;
+    if is_under_way {
+        return;
     }
+
+    let is_site_switchover = request.is_some_and(|request| request.site);
+    let has_successor = primary.is_some_and(|primary| primary != ctx.me());
+    let writes_have_moved = if is_site_switchover {
+        ctx.standby().is_some()
+    } else {
+        has_successor && ctx.standby().is_none()
+    };
+
+    // Disconnect clients only now, so that they find the new primary at once and do not slow its promotion.
+    let must_disconnect = writes_have_moved && state.is_disabling_writes() && ctx.view.config.kill_connections;
+    state.demoted_at = must_disconnect.then_some(ctx.now);
+    state.active = None;
 }

@@ -76,11 +76,8 @@ pub(crate) struct Switchover {
 impl Switchover {
     /// Returns whether an attempt relies on its announcement in `topology`.
     pub(crate) fn holds_clients(&self) -> bool {
-        self.is_disabling_writes()
-            || self
-                .active
-                .as_ref()
-                .is_some_and(|it| matches!(it.phase, Phase::Draining { .. }))
+        let Some(switchover) = &self.active else { return false };
+        matches!(switchover.phase, Phase::Draining { .. } | Phase::DisablingWrites { .. })
     }
 
     /// Returns whether the switchover has begun to disable writes.
@@ -95,34 +92,49 @@ impl Switchover {
         self.is_disabling_writes() && self.active.as_ref().is_some_and(|switchover| now < switchover.deadline)
     }
 
-    /// Returns the attempt in progress, if it has hooks.
+    /// Returns the argument of the current attempt's hooks. `None` without an attempt or hooks, or after the deadline.
     pub(crate) fn demotion(&self, now: Moment) -> Option<&Demotion> {
-        self.active
-            .as_ref()
-            .filter(|switchover| now < switchover.deadline)?
-            .phase
-            .demotion()
+        let switchover = self.active.as_ref()?;
+        if now >= switchover.deadline {
+            return None;
+        }
+        switchover.phase.demotion()
     }
 
     /// Ends an attempt that cannot proceed because ZooKeeper, the lease, the server or the target is lost. Also
-    /// times the exclusive part.
+    /// updates `exclusive_since`.
     pub(crate) fn observe(&mut self, ctx: &Context<'_>) {
-        if !(ctx.connected().is_some() && ctx.may_write() && ctx.writable()) {
+        let can_proceed = ctx.connected().is_some() && ctx.may_write() && ctx.writable();
+        if !can_proceed {
             self.end_preparation();
         }
-        let has_effect = Request::pending(ctx).is_some_and(|Request { node, topology, .. }| {
-            !node.record.attach.is_empty() || topology.record.draining || self.is_disabling_writes() || !ctx.writable()
-        });
-        self.exclusive_since = has_effect.then(|| self.exclusive_since.unwrap_or(ctx.now));
+
+        if !self.affects_cluster(ctx) {
+            self.exclusive_since = None;
+        } else if self.exclusive_since.is_none() {
+            self.exclusive_since = Some(ctx.now);
+        }
+
         // A failed target will not claim the role, so roll back at once. Only one claim can succeed in any case.
-        if let Some(switchover) = &mut self.active
-            && ctx
-                .topology()
-                .is_some_and(|topology| topology.record.handover.is_some())
-            && ctx.server_of(&switchover.to).is_some_and(|server| !server.healthy)
-        {
+        let Some(switchover) = &mut self.active else { return };
+        let has_handed_over = ctx
+            .topology()
+            .is_some_and(|topology| topology.record.handover.is_some());
+        let target_has_failed = ctx.server_of(&switchover.to).is_some_and(|server| !server.healthy);
+        if has_handed_over && target_has_failed {
             switchover.deadline = switchover.deadline.min(ctx.now);
         }
+    }
+
+    /// Returns whether a pending request currently affects replicas, clients or writes.
+    fn affects_cluster(&self, ctx: &Context<'_>) -> bool {
+        let Some(request) = Request::pending(ctx) else {
+            return false;
+        };
+
+        let has_moved_replicas = !request.node.record.attach.is_empty();
+        let blocks_writes = self.is_disabling_writes() || !ctx.writable();
+        has_moved_replicas || request.is_announced() || blocks_writes
     }
 
     /// Ends the current attempt, unless it has begun to disable writes.
@@ -145,7 +157,9 @@ impl Switchover {
 /// The old primary's state during a switchover.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct ActiveSwitchover {
+    /// The request's id.
     pub(crate) operation: String,
+    /// The target's name.
     pub(crate) to: String,
     /// When the request was first seen.
     pub(crate) started: Moment,
@@ -160,15 +174,24 @@ pub(crate) struct ActiveSwitchover {
     pub(crate) has_attached: bool,
 }
 
+/// How a failed attempt has affected applications.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Impact {
+    WritesContinued,
+    WritesBlocked,
+}
+
 impl ActiveSwitchover {
-    /// Records a failed attempt, and returns the phase that waits for the next. `touched` means that it blocked writes.
-    pub(super) fn back_off(&mut self, why: &Message, touched: bool, now: Moment) -> Phase {
+    /// Records a failed attempt, and returns the phase that waits for the next.
+    pub(super) fn back_off(&mut self, why: &Message, impact: Impact, now: Moment) -> Phase {
         self.failure = Some(why.clone());
-        self.tries += u32::from(touched);
-        let retry = if touched {
-            retry::SWITCHOVER
-        } else {
-            retry::SWITCHOVER_BLOCKED
+
+        let retry = match impact {
+            Impact::WritesContinued => retry::SWITCHOVER_BLOCKED,
+            Impact::WritesBlocked => {
+                self.tries += 1;
+                retry::SWITCHOVER
+            }
         };
         Phase::BackingOff {
             until: retry.due_at(now),
@@ -185,12 +208,21 @@ pub(super) struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
+    /// Returns the unanswered request, or `None` if there is none or this agent is not the published primary.
     pub(super) fn pending(ctx: &'a Context<'a>) -> Option<Self> {
-        ctx.own_master()?;
-        let (node, topology) = (ctx.view.snapshot.switchover.present()?, ctx.topology()?);
-        let is_pending =
-            node.record.progress == Progress::Requested && topology.record.primary.as_deref() == Some(ctx.me());
-        is_pending.then_some(Self { ctx, node, topology })
+        let node = ctx.view.snapshot.switchover.present()?;
+        let topology = ctx.topology()?;
+
+        let is_primary = ctx.own_master().is_some() && topology.record.primary.as_deref() == Some(ctx.me());
+        if !is_primary || node.record.progress != Progress::Requested {
+            return None;
+        }
+        Some(Self { ctx, node, topology })
+    }
+
+    /// Returns whether `topology` tells clients to drain.
+    pub(super) fn is_announced(self) -> bool {
+        self.topology.record.draining
     }
 
     /// Returns an outcome that reports what the switchover is doing.
@@ -214,6 +246,7 @@ impl<'a> Request<'a> {
         if self.node.record.attach == attach {
             return outcome;
         }
+
         let record = Record::Switchover(SwitchoverRequest {
             attach,
             ..self.node.record.clone()
@@ -224,11 +257,26 @@ impl<'a> Request<'a> {
         )
     }
 
-    /// Adds the write that tells clients to drain, or to resume, unless `topology` says so already.
-    pub(super) fn announce(self, outcome: Outcome, draining: bool) -> Outcome {
+    /// Adds the write that returns attached replicas from the target to this server, if there are any.
+    pub(super) fn recall_replicas(self, outcome: Outcome) -> Outcome {
+        self.attach(outcome, Vec::new())
+    }
+
+    /// Adds the write that tells clients to drain, unless `topology` says so already.
+    pub(super) fn announce(self, outcome: Outcome) -> Outcome {
+        self.set_draining(outcome, true)
+    }
+
+    /// Adds the write that tells clients to resume, if they were told to drain.
+    pub(super) fn release_clients(self, outcome: Outcome) -> Outcome {
+        self.set_draining(outcome, false)
+    }
+
+    fn set_draining(self, outcome: Outcome, draining: bool) -> Outcome {
         if self.topology.record.draining == draining {
             return outcome;
         }
+
         let next = Topology {
             draining,
             ..self.topology.record.clone()

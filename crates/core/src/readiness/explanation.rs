@@ -1,0 +1,129 @@
+//! Explains a readiness verdict to the operator.
+
+use std::time::Duration;
+
+use super::checks::{is_manual, missing_proof};
+use super::estimates::{differing_data, failover_time, would_be_lost};
+use super::members::{ExpectedVotes, successors};
+use super::verdict::{Forecast, Readiness};
+use crate::context::Context;
+use crate::eligibility::{candidates, filters, policy};
+use crate::model::message::Message;
+use crate::model::time::milliseconds;
+use crate::model::voting::VotingRules;
+use crate::quorum;
+
+/// Builds the report for `readiness`. The loss and the time are estimated only if a failover is ready.
+pub(super) fn explain(ctx: &Context<'_>, readiness: Readiness, cooldown: Option<Duration>) -> Forecast {
+    let ready = readiness == Readiness::Ready;
+    let mut lost = None;
+    let mut time = None;
+    if ready && let Some(topology) = ctx.topology() {
+        lost = would_be_lost(ctx, &topology.record);
+        time = failover_time(ctx);
+    }
+
+    Forecast {
+        ready,
+        reason: readiness.code(),
+        text: describe(ctx, readiness, lost, cooldown),
+        would_be_lost: lost,
+        estimated_ms: time.map(milliseconds),
+    }
+}
+
+/// Explains `readiness` to the operator. `lost` is the estimated loss in transactions, and `cooldown` is what remains
+/// of `failover.cooldown`.
+pub(super) fn describe(
+    ctx: &Context<'_>,
+    readiness: Readiness,
+    lost: Option<u64>,
+    cooldown: Option<Duration>,
+) -> Message {
+    let text = match readiness {
+        Readiness::Ready => return describe_ready(ctx, lost),
+        Readiness::NoQuorum => return describe_no_quorum(ctx),
+        Readiness::Cooldown => return policy::describe_cooldown(cooldown.unwrap_or_default()).into(),
+        Readiness::LoginRefused | Readiness::Unproven | Readiness::WouldBlock | Readiness::AwaitingStandby => {
+            return missing_proof(ctx).map(|missing| missing.why).unwrap_or_default();
+        }
+
+        Readiness::NoZookeeper => "ZooKeeper is unavailable, so failover readiness is unknown",
+        Readiness::NotAdopted => "the replica set has not been adopted yet",
+        Readiness::NoPrimary if policy::paused_lease(ctx) => "no server is writable, and automatic failover is paused",
+        Readiness::NoPrimary => "no server is writable: a failover is in progress or blocked",
+        Readiness::Paused => "automatic failover is paused",
+        Readiness::Degraded => "durability is degraded: acknowledged writes may exist only on the primary",
+        Readiness::UnmanagedReplica => "writes acknowledged only by an unmanaged semi-sync replica would be lost",
+        Readiness::NoCandidate => "no replica is eligible for promotion",
+        Readiness::NotAutomatic if ctx.last_writer().is_some_and(|primary| is_manual(ctx, primary)) => {
+            "failover.mode is manual on the primary, which keeps its role if mysqld fails"
+        }
+        Readiness::NotAutomatic => "no candidate has failover.mode set to automatic",
+        Readiness::TooFarBehind => "every candidate lags by more than failover.max_lag",
+    };
+    Message::new(text)
+}
+
+/// Says who would be promoted and what would be lost. Also mentions a MySQL downgrade, and hooks that could veto.
+fn describe_ready(ctx: &Context<'_>, lost: Option<u64>) -> Message {
+    let snapshot = &ctx.view.snapshot;
+    let names = match snapshot.topology.record() {
+        Some(topology) => successors(ctx, topology),
+        None => Vec::new(),
+    };
+
+    let loss = describe_loss(ctx, lost);
+    let mut text = format!("{} would be promoted automatically; {loss}", names.join(" or "));
+    if let Some(downgrade) = names.iter().find_map(|name| candidates::downgrade(snapshot, name)) {
+        text = format!("{text}; {downgrade}");
+    }
+
+    let mut with_hook = names;
+    with_hook.retain(|name| ctx.agent(name).is_some_and(|agent| agent.pre_promote.is_some()));
+    if !with_hook.is_empty() {
+        text = format!(
+            "{text}; hooks.pre_promote can veto the promotion of {}",
+            with_hook.join(" and ")
+        );
+    }
+    Message::new(text)
+}
+
+/// Describes what a failover would lose. `lost` is the estimated number of transactions, or `None` if it is unknown.
+fn describe_loss(ctx: &Context<'_>, lost: Option<u64>) -> String {
+    if ctx.standby().is_some() {
+        return "it would lead the standby, and stay read-only".to_owned();
+    }
+
+    match lost {
+        Some(0) if has_filters(ctx) => "only writes that the filters exclude would be lost".to_owned(),
+        Some(0) => "no acknowledged writes would be lost".to_owned(),
+        Some(count) => format!("about {count} transactions would be lost, as of the last reports"),
+        None => ctx
+            .topology()
+            .and_then(|topology| differing_data(ctx, &topology.record))
+            .unwrap_or_else(|| "the possible data loss is unknown".to_owned()),
+    }
+}
+
+/// Returns whether some of the primary's writes are deliberately not replicated.
+fn has_filters(ctx: &Context<'_>) -> bool {
+    let primary = ctx.last_writer().and_then(|name| ctx.agent(name)?.server.as_ref());
+    !filters::shared(ctx).is_empty() || primary.is_some_and(|server| !server.log_filters.is_empty())
+}
+
+fn describe_no_quorum(ctx: &Context<'_>) -> Message {
+    let Some(topology) = ctx.topology() else {
+        return Message::default();
+    };
+
+    let durability = &topology.record.durability;
+    let votes = ExpectedVotes::without(ctx, ctx.last_writer());
+    Message::new(format!(
+        "too few voters: {} available in the sync set ({}), {} required",
+        quorum::sync_set_votes(&votes.locks(), durability),
+        durability.sync.join(", "),
+        durability.votes_needed()
+    ))
+}
