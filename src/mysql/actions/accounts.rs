@@ -34,7 +34,7 @@ const ACCOUNT_SESSIONS: &str = "SELECT 1 FROM performance_schema.threads t \
      AND (SELECT COUNT(*) FROM performance_schema.user_variables_by_thread v \
       WHERE v.THREAD_ID = t.THREAD_ID AND v.VARIABLE_NAME = 'mysql_ha_changes_accounts') > 0";
 /// How long to wait for another account change to end.
-const TURN_TIMEOUT: Duration = Duration::from_secs(2);
+const OTHER_CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for killed connections to disappear.
 const KILL_TIMEOUT: Duration = Duration::from_secs(4);
@@ -57,26 +57,23 @@ struct Account {
 
 /// Opens a session with `sql_log_bin=0`, and waits until it is the only one that changes accounts. Otherwise an unlock
 /// sent by a dead agent could complete after a later eviction was verified.
-async fn session(control: &Control) -> Result<Connection, ControlError> {
+async fn exclusive_session(control: &Control) -> Result<Connection, ControlError> {
     const DOING: &str = "preparing to change accounts";
+
     let mut session = Connection::open(control.conn.target(), STATEMENT_TIMEOUT)
         .await
         .doing(DOING)?;
-    session
-        .run(
-            &format!("{DISABLE_LOGGING}, @mysql_ha_changes_accounts=1"),
-            STATEMENT_TIMEOUT,
-        )
-        .await
-        .doing(DOING)?;
-    let deadline = Instant::now() + TURN_TIMEOUT;
-    while session
-        .rows(ACCOUNT_SESSIONS, STATEMENT_TIMEOUT)
-        .await
-        .doing(DOING)?
-        .len()
-        > 1
-    {
+    let announce = format!("{DISABLE_LOGGING}, @mysql_ha_changes_accounts=1");
+    session.run(&announce, STATEMENT_TIMEOUT).await.doing(DOING)?;
+
+    let deadline = Instant::now() + OTHER_CHANGE_TIMEOUT;
+    loop {
+        // The list includes this session.
+        let account_sessions = session.rows(ACCOUNT_SESSIONS, STATEMENT_TIMEOUT).await.doing(DOING)?;
+        if account_sessions.len() <= 1 {
+            return Ok(session);
+        }
+
         if Instant::now() >= deadline {
             return Err(ControlError::NotInForce(
                 "another account change is in progress on this server".into(),
@@ -84,10 +81,10 @@ async fn session(control: &Control) -> Result<Connection, ControlError> {
         }
         sleep(POLL).await;
     }
-    Ok(session)
 }
 
-/// See `MysqlAction::Evict`.
+/// Executes `MysqlAction::Evict`: locks the accounts of `users` on this server, marks them with the member's name, and
+/// kills their connections.
 pub(crate) async fn evict(
     control: &mut Control,
     member: &str,
@@ -99,12 +96,13 @@ pub(crate) async fn evict(
                 .with_hint(format!("set mysql.replication.user on {member} to a dedicated account")),
         ));
     }
-    let mut session = session(control).await?;
-    for account in accounts(&mut session, users)
-        .await?
-        .iter()
-        .filter(|account| !account.locked)
-    {
+
+    let mut session = exclusive_session(control).await?;
+    for account in accounts(&mut session, users).await? {
+        if account.locked {
+            continue;
+        }
+
         let sql = format!(
             "ALTER USER {} ACCOUNT LOCK ATTRIBUTE {}",
             account.name,
@@ -112,6 +110,7 @@ pub(crate) async fn evict(
         );
         alter(&mut session, &sql, "locking a replication account").await?;
     }
+
     verify_locked(&mut session, users).await?;
     kill_connections(&mut session, users).await?;
     // Verify again that no new login was possible.
@@ -119,18 +118,24 @@ pub(crate) async fn evict(
     Ok(ActionResult::Done)
 }
 
-/// See `MysqlAction::Readmit`.
+/// Executes `MysqlAction::Readmit`: unlocks the accounts that an eviction of `member` locked on this server.
 pub(crate) async fn readmit(control: &mut Control, member: &str) -> Result<ActionResult, ControlError> {
     const DOING: &str = "unlocking a replication account";
-    let mut session = session(control).await?;
+
+    let mut session = exclusive_session(control).await?;
     let locked = locked_for_members(&mut session, STATEMENT_TIMEOUT).await.doing(DOING)?;
-    for (name, _) in locked.into_iter().filter(|(_, owner)| owner == member) {
+    for (name, evicted_member) in locked {
+        if evicted_member != member {
+            continue;
+        }
+
         let sql = format!(
             "ALTER USER {name} ACCOUNT UNLOCK ATTRIBUTE {}",
             literal(&eviction_attribute(None))
         );
         alter(&mut session, &sql, DOING).await?;
     }
+
     // The accounts are unlocked, so this failure only delays the login.
     if let Err(error) = end_login_delays(&mut control.conn).await {
         tracing::warn!(event = "login_delayed", member, %error, "connection_control may delay this member's return");
@@ -138,7 +143,7 @@ pub(crate) async fn readmit(control: &mut Control, member: &str) -> Result<Actio
     Ok(ActionResult::Done)
 }
 
-/// See `MysqlAction::EndLoginDelays`.
+/// Executes `MysqlAction::EndLoginDelays`: ends the logins that `connection_control` delays, and resets its counters.
 pub(crate) async fn end_login_delays(conn: &mut LazyConnection) -> Result<ActionResult, ControlError> {
     forget_failed_logins(conn)
         .await
@@ -146,43 +151,43 @@ pub(crate) async fn end_login_delays(conn: &mut LazyConnection) -> Result<Action
     Ok(ActionResult::Done)
 }
 
-/// Ends the delay that `connection_control` imposes after the evicted member's failed logins. Assigning the threshold is
-/// the only way to do that, and resets the counters of all accounts (MySQL manual, "Connection Failure Monitoring").
+/// Ends the delay that `connection_control` imposes after the evicted member's failed logins. Assigning the threshold
+/// is the only way to do that, and resets the counters of all accounts (MySQL manual, "Connection Failure Monitoring").
 async fn forget_failed_logins(session: &mut LazyConnection) -> Result<(), MysqlError> {
     // Matches the plugin and the component.
     const THRESHOLDS: &str = "SHOW GLOBAL VARIABLES LIKE '%connection_control_failed_connections_threshold'";
     const DELAYED: &str = "SELECT ID AS id FROM information_schema.PROCESSLIST WHERE STATE LIKE '%connection_control%'";
-    for name in session
-        .rows(THRESHOLDS, STATEMENT_TIMEOUT)
-        .await?
-        .iter()
-        .filter_map(Row::first_text)
-    {
+
+    let thresholds = session.rows(THRESHOLDS, STATEMENT_TIMEOUT).await?;
+    for name in thresholds.iter().filter_map(Row::first_text) {
+        let reset_counters = format!("SET GLOBAL {name} = @@global.{name}");
         let deadline = Instant::now() + KILL_TIMEOUT;
+
         // A failed login counts when its delay ends, so the last reset must come after all of them.
         while Instant::now() < deadline {
             let delayed = session.rows(DELAYED, STATEMENT_TIMEOUT).await?;
-            session
-                .run(&format!("SET GLOBAL {name} = @@global.{name}"), STATEMENT_TIMEOUT)
-                .await?;
+            session.run(&reset_counters, STATEMENT_TIMEOUT).await?;
             if delayed.is_empty() {
                 break;
             }
-            session
-                .kill(delayed.iter().filter_map(|row| row.number("id")).collect())
-                .await?;
+
+            let ids = delayed.iter().filter_map(|row| row.number("id")).collect();
+            session.kill(ids).await?;
             sleep(POLL).await;
         }
     }
     Ok(())
 }
 
-/// Runs an account statement, or names the session that is in its way. MySQL allows none during a backup.
+/// Runs an account statement. If a session blocks it, the error names that session. MySQL allows no account statement
+/// during a backup.
 async fn alter(session: &mut Connection, sql: &str, doing: &'static str) -> Result<(), ControlError> {
     const GRANT_TABLES: &str = "OBJECT_SCHEMA = 'mysql' OR OBJECT_TYPE = 'ACL CACHE'";
+
     if let Some(backup) = holder(session, BACKUP_LOCKS, STATEMENT_TIMEOUT).await.doing(doing)? {
         return Err(ControlError::Backup(backup));
     }
+
     let result = session.run(sql, STATEMENT_TIMEOUT).await;
     if result.as_ref().is_err_and(MysqlError::is_lock_wait)
         && let Ok(Some(holder)) = holder(session, GRANT_TABLES, STATEMENT_TIMEOUT).await
@@ -194,7 +199,7 @@ async fn alter(session: &mut Connection, sql: &str, doing: &'static str) -> Resu
     result.doing(doing)
 }
 
-/// See `MysqlAction::FindLocked`.
+/// Executes `MysqlAction::FindLocked`: returns the members whose accounts an eviction has locked on this server.
 pub(crate) async fn find_locked(conn: &mut LazyConnection) -> Result<ActionResult, ControlError> {
     let locked = locked_for_members(conn, STATEMENT_TIMEOUT)
         .await
@@ -209,13 +214,12 @@ pub(crate) async fn locked_for_members(
     conn: &mut impl Queries,
     limit: Duration,
 ) -> Result<Vec<(String, String)>, MysqlError> {
-    let name = |row: &Row| account_name(&row.text_or_empty("user"), &row.text_or_empty("host"));
-    Ok(conn
-        .query(EVICTED_ACCOUNTS, limit)
-        .await?
-        .iter()
-        .map(|row| (name(row), row.text_or_empty("member")))
-        .collect())
+    let mut locked = Vec::new();
+    for row in conn.query(EVICTED_ACCOUNTS, limit).await? {
+        let name = account_name(&row.text_or_empty("user"), &row.text_or_empty("host"));
+        locked.push((name, row.text_or_empty("member")));
+    }
+    Ok(locked)
 }
 
 /// Returns the JSON patch for an account's attribute. `None` removes the mark.
@@ -238,35 +242,38 @@ fn account_name(user: &str, host: &str) -> String {
 /// anonymous one.
 async fn accounts(session: &mut Connection, users: &BTreeSet<String>) -> Result<Vec<Account>, ControlError> {
     let sql = format!(
-        "SELECT User AS user, Host AS host, account_locked = 'Y' AS locked FROM mysql.user WHERE User = '' OR User IN ({})",
+        "SELECT User AS user, Host AS host, account_locked = 'Y' AS locked FROM mysql.user \
+         WHERE User = '' OR User IN ({})",
         sql_list(users)
     );
     let rows = session
         .rows(&sql, STATEMENT_TIMEOUT)
         .await
         .doing("reading the replication accounts")?;
-    let account = |row: &Row| {
+
+    let mut accounts = Vec::new();
+    let mut allows_anonymous_logins = false;
+    for row in rows {
         let user = row.text_or_empty("user");
-        Account {
-            name: account_name(&user, &row.text_or_empty("host")),
-            user,
-            locked: row.is_on("locked"),
+        let locked = row.is_on("locked");
+        if !user.is_empty() {
+            let name = account_name(&user, &row.text_or_empty("host"));
+            accounts.push(Account { name, user, locked });
+        } else if !locked {
+            allows_anonymous_logins = true;
         }
-    };
-    let (anonymous, all): (Vec<Account>, Vec<Account>) =
-        rows.iter().map(account).partition(|account| account.user.is_empty());
-    let missing = users
-        .iter()
-        .find(|user| !all.iter().any(|account| account.user == **user));
-    match missing.filter(|_| anonymous.iter().any(|account| !account.locked)) {
-        Some(missing) => Err(ControlError::NotInForce(
-            Message::new(format!(
-                "account '{missing}' does not exist, but an anonymous account accepts its logins"
-            ))
-            .with_hint("drop the anonymous account"),
-        )),
-        None => Ok(all),
     }
+
+    for user in users {
+        let has_account = accounts.iter().any(|account| account.user == *user);
+        if !has_account && allows_anonymous_logins {
+            let why = format!("account '{user}' does not exist, but an anonymous account accepts its logins");
+            return Err(ControlError::NotInForce(
+                Message::new(why).with_hint("drop the anonymous account"),
+            ));
+        }
+    }
+    Ok(accounts)
 }
 
 /// Describes any account or connection that still gives these users access. `None` means that they have none.
@@ -278,36 +285,37 @@ pub(crate) async fn remaining_access(
 ) -> Result<Option<String>, ControlError> {
     let sql = format!(
         "SELECT \
-         (SELECT GROUP_CONCAT(QUOTE(User), '@', QUOTE(Host)) FROM mysql.user WHERE User = '' OR User IN ({0})) AS accounts, \
+         (SELECT GROUP_CONCAT(QUOTE(User), '@', QUOTE(Host)) FROM mysql.user \
+         WHERE User = '' OR User IN ({0})) AS accounts, \
          (SELECT COUNT(*) FROM performance_schema.processlist WHERE USER IN ({0})) AS connections",
         sql_list(users)
     );
     // Accounts are read before connections, to catch a login that raced with DROP USER.
-    let row = peer::connect(target, server_uuid, limit)
-        .await?
-        .row(&sql, limit)
-        .await
-        .doing("reading the accounts")?;
+    let mut connection = peer::connect(target, server_uuid, limit).await?;
+    let row = connection.row(&sql, limit).await.doing("reading the accounts")?;
+
+    if let Some(accounts) = row.text("accounts") {
+        return Ok(Some(format!("the account {accounts}")));
+    }
+
     let connections = row.number("connections").unwrap_or(0);
-    Ok(match row.text("accounts") {
-        Some(accounts) => Some(format!("the account {accounts}")),
-        None if connections > 0 => Some(format!("{connections} open connection(s) from the replication account")),
-        None => None,
-    })
+    if connections > 0 {
+        return Ok(Some(format!(
+            "{connections} open connection(s) from the replication account"
+        )));
+    }
+    Ok(None)
 }
 
+/// Fails if any account of these users is unlocked.
 async fn verify_locked(session: &mut Connection, users: &BTreeSet<String>) -> Result<(), ControlError> {
-    match accounts(session, users)
-        .await?
-        .into_iter()
-        .find(|account| !account.locked)
-    {
-        Some(account) => Err(ControlError::NotInForce(Message::new(format!(
-            "account {} is unlocked despite ACCOUNT LOCK",
-            account.name
-        )))),
-        None => Ok(()),
+    for account in accounts(session, users).await? {
+        if !account.locked {
+            let why = Message::new(format!("account {} is unlocked despite ACCOUNT LOCK", account.name));
+            return Err(ControlError::NotInForce(why));
+        }
     }
+    Ok(())
 }
 
 fn sql_list(users: &BTreeSet<String>) -> String {
@@ -318,35 +326,44 @@ fn sql_list(users: &BTreeSet<String>) -> String {
 /// user name yet. It is killed too if it stays unnamed beyond a grace period.
 async fn kill_connections(session: &mut Connection, users: &BTreeSet<String>) -> Result<(), ControlError> {
     const DOING: &str = "killing the connections of a replication account";
+
     // On 8.4.2, `performance_schema.processlist` omits the logins in progress.
     let sql = format!(
         "SELECT ID AS id, USER IN ({}) AS of_users FROM information_schema.PROCESSLIST \
          WHERE ID <> CONNECTION_ID() AND (USER IN ({0}) OR USER IS NULL OR USER = 'unauthenticated user')",
         sql_list(users)
     );
+
     let started = Instant::now();
     let mut pending_logins: Option<BTreeSet<u64>> = None;
     loop {
         let rows = session.rows(&sql, STATEMENT_TIMEOUT).await.doing(DOING)?;
-        let ids = |of_users: bool| {
-            rows.iter()
-                .filter(move |row| row.is_on("of_users") == of_users)
-                .filter_map(|row| row.number("id"))
-        };
-        let unauthenticated: BTreeSet<u64> = ids(false).collect();
+        let mut to_kill = Vec::new();
+        let mut unauthenticated = BTreeSet::new();
+        for row in rows {
+            let Some(id) = row.number("id") else { continue };
+            if row.is_on("of_users") {
+                to_kill.push(id);
+            } else {
+                unauthenticated.insert(id);
+            }
+        }
+
+        // Only the logins of the first sample can have begun before the accounts were locked.
         let pending = pending_logins.get_or_insert_with(|| unauthenticated.clone());
         pending.retain(|id| unauthenticated.contains(id));
-        let overdue = pending.iter().copied().filter(|_| started.elapsed() >= LOGIN_GRACE);
-        let to_kill: Vec<u64> = ids(true).chain(overdue).collect();
+        if started.elapsed() >= LOGIN_GRACE {
+            to_kill.extend(pending.iter().copied());
+        }
+
         if to_kill.is_empty() && pending.is_empty() {
             return Ok(());
         }
         if started.elapsed() >= KILL_TIMEOUT {
-            return Err(ControlError::NotInForce(Message::new(format!(
-                "{} connection(s) still open after KILL",
-                to_kill.len()
-            ))));
+            let why = Message::new(format!("{} connection(s) still open after KILL", to_kill.len()));
+            return Err(ControlError::NotInForce(why));
         }
+
         session.kill(to_kill).await.doing(DOING)?;
         sleep(POLL).await;
     }

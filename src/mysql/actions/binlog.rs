@@ -19,13 +19,12 @@ pub(crate) async fn rotate(conn: &mut LazyConnection, limit: u64) -> Result<(), 
         .binary_log_status(STATEMENT_TIMEOUT)
         .await
         .doing("reading the binlog position")?;
-    if status
-        .and_then(|row| row.number("Position"))
-        .is_none_or(|position| position <= limit)
-    {
+    let file_size = status.and_then(|row| row.number("Position")).unwrap_or(0);
+    if file_size <= limit {
         return Ok(());
     }
-    // LOCAL: neither logged nor replicated.
+
+    // With LOCAL, the statement is neither logged nor replicated.
     conn.run("FLUSH LOCAL BINARY LOGS", STATEMENT_TIMEOUT)
         .await
         .doing("rotating the binlog")

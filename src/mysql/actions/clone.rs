@@ -10,7 +10,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
 
 use super::control::Control;
-use super::replicate;
+use super::{change_source, partial_transaction};
 use crate::mysql::connection::error::{MysqlError, OrEmpty, code};
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
 use crate::mysql::connection::{
@@ -33,9 +33,12 @@ const STATUS: &str = "SELECT s.STATE AS state, CAST(s.BEGIN_TIME AS CHAR) AS beg
      CONCAT(IF(s.ERROR_NO = 0, '', CONCAT('error ', s.ERROR_NO, ': ')), IFNULL(s.ERROR_MESSAGE, '')) AS error, \
      EXISTS (SELECT 1 FROM performance_schema.processlist p WHERE p.ID = s.PID AND p.COMMAND = 'Query' \
      AND p.ID <> CONNECTION_ID()) AS running, \
-     (SELECT COUNT(*) FROM performance_schema.clone_progress WHERE STAGE = 'DROP DATA' AND STATE <> 'Not Started') AS dropped, \
-     (SELECT COUNT(*) FROM performance_schema.clone_progress WHERE STAGE = 'DROP DATA' AND STATE IN ('Completed', 'Failed')) AS emptied, \
-     (SELECT STAGE FROM performance_schema.clone_progress WHERE STATE <> 'Not Started' ORDER BY BEGIN_TIME DESC, END_TIME IS NULL DESC \
+     (SELECT COUNT(*) FROM performance_schema.clone_progress \
+     WHERE STAGE = 'DROP DATA' AND STATE <> 'Not Started') AS dropped, \
+     (SELECT COUNT(*) FROM performance_schema.clone_progress \
+     WHERE STAGE = 'DROP DATA' AND STATE IN ('Completed', 'Failed')) AS emptied, \
+     (SELECT STAGE FROM performance_schema.clone_progress \
+     WHERE STATE <> 'Not Started' ORDER BY BEGIN_TIME DESC, END_TIME IS NULL DESC \
      LIMIT 1) AS stage, \
      (SELECT CAST(SUM(DATA) AS UNSIGNED) FROM performance_schema.clone_progress) AS bytes, \
      (SELECT CAST(SUM(ESTIMATE) AS UNSIGNED) FROM performance_schema.clone_progress) AS estimate \
@@ -44,10 +47,7 @@ const STATUS: &str = "SELECT s.STATE AS state, CAST(s.BEGIN_TIME AS CHAR) AS beg
 /// Reads the status of the server's last clone.
 pub async fn status(conn: &mut LazyConnection, limit: Duration) -> Result<CloneStatus, MysqlError> {
     let rows = match conn.rows(STATUS, limit).await {
-        Err(MysqlError::Server {
-            code: code::NO_SUCH_TABLE,
-            ..
-        }) => {
+        Err(error) if error.code() == Some(code::NO_SUCH_TABLE) => {
             let error = Message::new("the clone plugin is not loaded on this server")
                 .with_hint("include packaging/mysql-ha.cnf in my.cnf and restart mysqld");
             return Ok(CloneStatus {
@@ -60,13 +60,15 @@ pub async fn status(conn: &mut LazyConnection, limit: Duration) -> Result<CloneS
     let Some(row) = rows.first() else {
         return Ok(CloneStatus::default());
     };
+
+    let state = match row.text_or_empty("state").as_str() {
+        "In Progress" => CloneState::InProgress,
+        "Completed" => CloneState::Completed,
+        "Failed" => CloneState::Failed,
+        _ => CloneState::None,
+    };
     Ok(CloneStatus {
-        state: match row.text_or_empty("state").as_str() {
-            "In Progress" => CloneState::InProgress,
-            "Completed" => CloneState::Completed,
-            "Failed" => CloneState::Failed,
-            _ => CloneState::None,
-        },
+        state,
         began: row.text("began"),
         error: row.text_or_empty("error").into(),
         running: row.is_on("running"),
@@ -82,14 +84,15 @@ pub async fn status(conn: &mut LazyConnection, limit: Duration) -> Result<CloneS
 impl Control {
     /// Returns the `BEGIN_TIME` of the last clone, if any. [`status`] reports a different one once a new clone starts.
     pub async fn last_clone(&mut self) -> Result<Option<String>, ControlError> {
-        Ok(status(&mut self.conn, STATEMENT_TIMEOUT)
+        let last = status(&mut self.conn, STATEMENT_TIMEOUT)
             .await
-            .doing("reading performance_schema.clone_status")?
-            .began)
+            .doing("reading performance_schema.clone_status")?;
+        Ok(last.began)
     }
 }
 
-/// See `MysqlAction::Clone`.
+/// Executes `MysqlAction::Clone`: starts replacing the local data with that of the donor at `address`. Returns once the
+/// local data is dropped or the clone has ended. The transfer continues in the background.
 pub(crate) async fn start(
     control: &mut Control,
     address: &str,
@@ -100,6 +103,7 @@ pub(crate) async fn start(
     control.stop_io().await?;
     // Fails if a commit is waiting, so that the clone cannot cause a false OK.
     semisync::disable_source(&mut control.conn).await?;
+
     if !control.state().await?.fenced {
         return Err(ControlError::NotInForce(
             "clone not started: this server is not read-only".into(),
@@ -107,6 +111,7 @@ pub(crate) async fn start(
     }
     // Persisted variables survive the clone, so the server restarts read-only.
     control.persist_read_only().await?;
+
     let row = control.row(LOADED, "checking for the clone plugin").await?;
     // INSTALL PLUGIN would not survive the clone's restart. Without the plugin's status table the outcome would be
     // unknown, and the next attempt would destroy the cloned data.
@@ -116,30 +121,36 @@ pub(crate) async fn start(
                 .with_hint("include packaging/mysql-ha.cnf in my.cnf and restart mysqld"),
         ));
     }
+
     let mut donor = control.connect_to(address, server_uuid).await?;
     load_plugin_on_donor(&mut donor).await?;
+
     if control.position().await?.unapplied().is_empty() {
-        // Its metadata locks would block the clone from dropping tables.
-        super::partial_transaction::ensure_rolled_back(control).await?;
+        // The metadata locks of a partly received transaction would block the clone from dropping tables.
+        partial_transaction::ensure_rolled_back(control).await?;
     }
     control.save_channel_options().await?;
-    let started = lift_and_start(control, address).await;
-    // Restore it even after a failure. It does not affect a clone that has dropped the local data.
+
+    let started = launch_clone(control, address).await;
+    // Restore `super_read_only` even after a failure. It does not affect a clone that has dropped the local data.
     let restored = control
         .run("SET GLOBAL super_read_only=ON", "making the server read-only again")
         .await;
-    started.and_then(|dropped| restored.map(|()| ActionResult::Cloning { dropped }))
+
+    let dropped = started?;
+    restored?;
+    Ok(ActionResult::Cloning { dropped })
 }
 
-const LOADED: &str = "SELECT COUNT(*) AS loaded FROM information_schema.PLUGINS WHERE PLUGIN_NAME = 'clone' AND PLUGIN_STATUS = 'ACTIVE'";
+const LOADED: &str = "SELECT COUNT(*) AS loaded FROM information_schema.PLUGINS \
+     WHERE PLUGIN_NAME = 'clone' AND PLUGIN_STATUS = 'ACTIVE'";
 const INSTALL: &str = "INSTALL PLUGIN clone SONAME 'mysql_clone.so'";
 
 /// Returns whether a server has the plugin, without which it cannot receive a clone.
 pub(crate) async fn has_plugin(server: &Target) -> Result<bool, MysqlError> {
-    Ok(LazyConnection::new(server.clone())
-        .row(LOADED, STATEMENT_TIMEOUT)
-        .await?
-        .is_on("loaded"))
+    let mut conn = LazyConnection::new(server.clone());
+    let row = conn.row(LOADED, STATEMENT_TIMEOUT).await?;
+    Ok(row.is_on("loaded"))
 }
 
 /// Installs the plugin on the donor if necessary. A read-only donor refuses, and needs `packaging/mysql-ha.cnf`.
@@ -151,6 +162,7 @@ async fn load_plugin_on_donor(donor: &mut Connection) -> Result<(), ControlError
     if row.number("loaded") == Some(1) {
         return Ok(());
     }
+
     donor
         .run(INSTALL, STATEMENT_TIMEOUT)
         .await
@@ -158,11 +170,12 @@ async fn load_plugin_on_donor(donor: &mut Connection) -> Result<(), ControlError
 }
 
 /// Disables `super_read_only`, but not `read_only`, and starts the clone. Returns whether local data was dropped.
-async fn lift_and_start(control: &mut Control, address: &str) -> Result<bool, ControlError> {
+async fn launch_clone(control: &mut Control, address: &str) -> Result<bool, ControlError> {
     let Location::Tcp { host, port } = Location::tcp(address)? else {
         return Ok(false);
     };
-    let before = control.last_clone().await?;
+    let previous_began = control.last_clone().await?;
+
     control
         .run("SET GLOBAL super_read_only=OFF", "disabling super_read_only for CLONE")
         .await?;
@@ -172,6 +185,7 @@ async fn lift_and_start(control: &mut Control, address: &str) -> Result<bool, Co
     );
     control.run(&donors, "setting clone_valid_donor_list").await?;
     let tls_clause = require_tls(control).await?;
+
     let target = control.conn.target();
     let sql = format!(
         "CLONE INSTANCE FROM {}@{}:{port} IDENTIFIED BY {}{tls_clause}",
@@ -182,27 +196,30 @@ async fn lift_and_start(control: &mut Control, address: &str) -> Result<bool, Co
     let conn = Connection::open_waiting(target, STATEMENT_TIMEOUT, MAX_LOCK_WAIT)
         .await
         .doing("connecting for CLONE")?;
+
     let (sender, result_receiver) = oneshot::channel();
     tokio::spawn(run_clone(conn, sql, control.copied.clone()).map(|result| sender.send(result)));
-    await_data_drop(control, before, result_receiver).await
+    await_data_drop(control, previous_began, result_receiver).await
 }
 
-/// Configures TLS for CLONE with mysqld's own files ([`replicate::ca_file`]) and returns the `REQUIRE SSL` clause, if
-/// any. CLONE transfers all data, including accounts. By default it allows plaintext and verifies no certificate.
+/// Configures TLS for CLONE with mysqld's own files ([`change_source::ca_file`]) and returns the `REQUIRE SSL` clause,
+/// if any. CLONE transfers all data, including accounts. By default it allows plaintext and verifies no certificate.
 async fn require_tls(control: &mut Control) -> Result<&'static str, ControlError> {
-    let has_identity = control.conn.target().tls().as_ref().map(Files::has_identity);
-    let channel_tls = control
-        .replica_status()
-        .await?
-        .is_some_and(|row| row.is_on("Source_SSL_Allowed"));
-    if has_identity.is_none() && !control.settings.replication_tls.unwrap_or(channel_tls) {
+    let agent_tls = control.conn.target().tls();
+    let has_client_certificate = agent_tls.as_ref().is_some_and(Files::has_identity);
+
+    let replica_status = control.replica_status().await?;
+    let channel_uses_tls = replica_status.is_some_and(|row| row.is_on("Source_SSL_Allowed"));
+    let replication_uses_tls = control.settings.replication_tls.unwrap_or(channel_uses_tls);
+    if agent_tls.is_none() && !replication_uses_tls {
         return Ok("");
     }
-    if let Some(ca) = replicate::ca_file(control).await? {
+
+    if let Some(ca) = change_source::ca_file(control).await? {
         let sql = format!("SET GLOBAL clone_ssl_ca={}", literal(&ca));
         control.run(&sql, "setting clone_ssl_ca").await?;
     }
-    if has_identity == Some(true) {
+    if has_client_certificate {
         let sql = "SET GLOBAL clone_ssl_cert=@@global.ssl_cert, GLOBAL clone_ssl_key=@@global.ssl_key";
         control.run(sql, "setting clone_ssl_cert and clone_ssl_key").await?;
     }
@@ -226,55 +243,56 @@ async fn run_clone(mut conn: Connection, sql: String, copied: watch::Sender<u32>
     result
 }
 
-/// Waits until a clone newer than `before` has dropped the local data or ended. Returns whether data was dropped, which
-/// is not the case if the donor refused.
+/// Waits until the new clone has dropped the local data or ended. Returns whether data was dropped, which is not the
+/// case if the donor refused. `previous_began` identifies the previous clone, whose status is ignored.
 async fn await_data_drop(
     control: &mut Control,
-    before: Option<String>,
+    previous_began: Option<String>,
     mut result_receiver: oneshot::Receiver<Result<(), MysqlError>>,
 ) -> Result<bool, ControlError> {
     let mut deadline = Instant::now() + START_TIMEOUT;
-    let (mut started, mut dropped) = (false, false);
+    let mut started = false;
+    let mut dropped = false;
+
     loop {
-        let progress = status(&mut control.conn, STATEMENT_TIMEOUT)
-            .await
-            .ok()
-            .filter(|progress| progress.began != before);
-        dropped |= progress.as_ref().is_some_and(|progress| progress.dropped);
-        if progress
-            .as_ref()
-            .is_some_and(|progress| progress.emptied || progress.state != CloneState::InProgress)
+        if let Ok(progress) = status(&mut control.conn, STATEMENT_TIMEOUT).await
+            && progress.began != previous_began
         {
-            return Ok(dropped);
-        }
-        if progress.is_some() && !std::mem::replace(&mut started, true) {
-            deadline = Instant::now() + DROP_TIMEOUT;
-        }
-        match result_receiver.try_recv() {
-            // A small clone may have finished already.
-            Ok(Ok(())) => return Ok(true),
-            Ok(Err(error)) if error.code() == Some(RESTART_FAILED) => return Ok(true),
-            // mysqld restarted or was killed.
-            Ok(Err(MysqlError::Lost { .. })) => return Ok(dropped),
-            Ok(Err(error)) => return Err(error).doing("starting the clone"),
-            Err(_) if Instant::now() >= deadline => {
-                let what = if started { "drop the local data" } else { "start" };
-                let text = format!("CLONE did not {what} in time; aborting it by restoring super_read_only");
-                return Err(ControlError::NotInForce(text.into()));
+            dropped |= progress.dropped;
+            if progress.emptied || progress.state != CloneState::InProgress {
+                return Ok(dropped);
             }
-            Err(_) => sleep(POLL).await,
+            if !started {
+                started = true;
+                deadline = Instant::now() + DROP_TIMEOUT;
+            }
         }
+
+        if let Ok(clone_result) = result_receiver.try_recv() {
+            return match clone_result {
+                // A small clone may have finished already.
+                Ok(()) => Ok(true),
+                Err(error) if error.code() == Some(RESTART_FAILED) => Ok(true),
+                // mysqld restarted or was killed.
+                Err(MysqlError::Lost { .. }) => Ok(dropped),
+                Err(error) => Err(error).doing("starting the clone"),
+            };
+        }
+
+        if Instant::now() >= deadline {
+            let what = if started { "drop the local data" } else { "start" };
+            let text = format!("CLONE did not {what} in time; aborting it by restoring super_read_only");
+            return Err(ControlError::NotInForce(text.into()));
+        }
+        sleep(POLL).await;
     }
 }
 
-/// See `MysqlAction::CancelClone`.
+/// Executes `MysqlAction::CancelClone`: kills the running CLONE statement, if there is one.
 pub(crate) async fn cancel(control: &mut Control) -> Result<ActionResult, ControlError> {
     let sql = "SELECT PID AS id FROM performance_schema.clone_status WHERE STATE = 'In Progress'";
-    let rows = control
-        .conn
-        .rows(sql, STATEMENT_TIMEOUT)
-        .await
-        .doing("checking for a running clone")?;
+    let rows = control.rows(sql, "checking for a running clone").await?;
+
     if let Some(id) = rows.first().and_then(|row| row.number("id")) {
         let killed = control.conn.run(&format!("KILL QUERY {id}"), STATEMENT_TIMEOUT).await;
         killed
@@ -284,14 +302,17 @@ pub(crate) async fn cancel(control: &mut Control) -> Result<ActionResult, Contro
     Ok(ActionResult::Done)
 }
 
-/// See `MysqlAction::FinishClone`. Cloned channels have received nothing, but this is verified:
-/// if the clone's state file is unreadable, an old clone can be mistaken for a new one.
+/// Executes `MysqlAction::FinishClone`: removes the channels that were cloned from the donor.
+///
+/// Cloned channels have received nothing, but this is verified: if the clone's state file is unreadable, an old clone
+/// can be mistaken for a new one.
 pub(crate) async fn forget_channels(control: &mut Control) -> Result<ActionResult, ControlError> {
     if !control.state().await?.fenced {
         return Err(ControlError::NotInForce(
             "the server is not read-only after the clone".into(),
         ));
     }
+
     let missing = control.stop_io().await?.unapplied();
     if !missing.is_empty() {
         // The next attempt proceeds once the relay log is applied.
@@ -301,6 +322,7 @@ pub(crate) async fn forget_channels(control: &mut Control) -> Result<ActionResul
             missing,
         });
     }
+
     control.run("STOP REPLICA", "stopping replication").await?;
     control
         .run("RESET REPLICA ALL", "resetting the cloned replication channels")

@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use crate::mysql::connection::outcome::{ControlError, WithOperation};
 use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, literal};
-use crate::store::{self, StateFile, StoreError};
+use crate::store::{self, StateFile};
 
 const VARIABLE: &str = "binlog_group_commit_sync_delay";
 /// The last two digits of our values, in microseconds. The account alone would also match a floor that we restored.
 const SIGNATURE: u64 = 73;
+const SIGNATURE_MODULUS: u64 = 100;
 
 /// Makes commits wait for `delay` or the operator's value, whichever is longer. `file` holds that value. Does not
 /// connect if `delay` is zero and flow control has never acted.
@@ -21,14 +22,12 @@ const SIGNATURE: u64 = 73;
 /// MySQL or the file failed. Repeating the call is safe.
 pub(crate) async fn set(conn: &mut LazyConnection, file: &StateFile<u64>, delay: Duration) -> Result<(), ControlError> {
     const DOING: &str = "setting the commit delay";
-    let file_error = |error: StoreError| ControlError::NotInForce(error.message());
-    let (reader, writer) = (file.clone(), file.clone());
-    let recorded = store::with_timeout(STATEMENT_TIMEOUT, move || reader.try_read())
-        .await
-        .map_err(file_error)?;
-    if delay.is_zero() && recorded.is_none() {
+
+    let recorded_floor = read_floor(file).await?;
+    if delay.is_zero() && recorded_floor.is_none() {
         return Ok(());
     }
+
     let sql = format!(
         "SELECT @@global.{VARIABLE} AS delay, EXISTS (SELECT 1 FROM performance_schema.variables_info \
          WHERE VARIABLE_NAME = '{VARIABLE}' AND (VARIABLE_SOURCE <> 'DYNAMIC' OR SET_USER <> {})) AS theirs",
@@ -36,31 +35,49 @@ pub(crate) async fn set(conn: &mut LazyConnection, file: &StateFile<u64>, delay:
     );
     let row = conn.row(&sql, STATEMENT_TIMEOUT).await.doing(DOING)?;
     let current = row.number("delay").unwrap_or(0);
-    let floor = if current % 100 == SIGNATURE && !row.is_on("theirs") {
-        recorded.unwrap_or(0)
+
+    let current_is_ours = current % SIGNATURE_MODULUS == SIGNATURE && !row.is_on("theirs");
+    let floor = if current_is_ours {
+        recorded_floor.unwrap_or(0)
     } else {
         current
     };
-    let ours = if delay.is_zero() {
-        0
-    } else {
-        delay.as_micros() as u64 / 100 * 100 + SIGNATURE
-    };
-    if recorded != Some(floor) {
-        store::with_timeout(STATEMENT_TIMEOUT, move || writer.write(&floor))
-            .await
-            .map_err(file_error)?;
+    if recorded_floor != Some(floor) {
+        write_floor(file, floor).await?;
     }
-    let next = ours.max(floor);
+
+    let next = micros_with_signature(delay).max(floor);
     if next != current {
         // Keep a value that has been set since the query.
         let value = format!("IF(@@global.{VARIABLE} = {current}, {next}, @@global.{VARIABLE})");
-        conn.run(
-            &format!("SET GLOBAL {VARIABLE} = CAST({value} AS UNSIGNED)"),
-            STATEMENT_TIMEOUT,
-        )
-        .await
-        .doing(DOING)?;
+        let sql = format!("SET GLOBAL {VARIABLE} = CAST({value} AS UNSIGNED)");
+        conn.run(&sql, STATEMENT_TIMEOUT).await.doing(DOING)?;
     }
     Ok(())
+}
+
+/// Returns `delay` in microseconds, with the last two digits replaced by [`SIGNATURE`]. Zero stays zero.
+fn micros_with_signature(delay: Duration) -> u64 {
+    if delay.is_zero() {
+        return 0;
+    }
+
+    let micros = delay.as_micros() as u64;
+    micros - micros % SIGNATURE_MODULUS + SIGNATURE
+}
+
+/// Reads the operator's value from the state file. `None` if flow control has never acted.
+async fn read_floor(file: &StateFile<u64>) -> Result<Option<u64>, ControlError> {
+    let file = file.clone();
+    store::with_timeout(STATEMENT_TIMEOUT, move || file.try_read())
+        .await
+        .map_err(|error| ControlError::NotInForce(error.message()))
+}
+
+/// Writes the operator's value to the state file.
+async fn write_floor(file: &StateFile<u64>, floor: u64) -> Result<(), ControlError> {
+    let file = file.clone();
+    store::with_timeout(STATEMENT_TIMEOUT, move || file.write(&floor))
+        .await
+        .map_err(|error| ControlError::NotInForce(error.message()))
 }

@@ -19,17 +19,22 @@ use crate::mysql::connection::queries::{Queries, State};
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal};
 use crate::mysql::replication::channel::{self, Channels};
 use crate::mysql::replication::channel_options::{ChannelOptions, OptionStore};
+use crate::mysql::replication::semisync;
 use crate::mysql::sessions::drain::Draining;
 use crate::mysql::{facts, peer};
 
 /// Interval between checks that the applier is still running.
 const APPLIER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The shortest timeout for `WAIT_FOR_EXECUTED_GTID_SET`, in seconds. With 0, it would wait indefinitely.
+const MIN_WAIT_SECONDS: f64 = 0.001;
+
 /// The largest GTID set to put into a statement. MySQL needs quadratic time for it: 4 s for 50,000 intervals on 9.7.
 pub(crate) const MAX_INTERVALS_IN_SQL: usize = 1000;
 
 pub(super) const READING_GTIDS: &str = "reading the primary's gtid_executed";
 
+/// The part of the configuration that actions need. Its `Debug` hides the password.
 #[derive(Clone)]
 pub struct Settings {
     /// `heartbeat.schema`.
@@ -73,9 +78,9 @@ pub struct Control {
     /// Number of markers sent. Markers rotate through rows, because an earlier one may still hold its row lock.
     pub(super) markers: u32,
     /// The highest session id when writes were last disabled for a switchover.
-    pub(crate) newest_at_close: Option<u64>,
+    pub(crate) last_session_as_primary: Option<u64>,
     /// When the check before a switchover last passed.
-    pub(super) checked_at: Option<Instant>,
+    pub(super) prechecked_at: Option<Instant>,
     /// When a session that blocked the applier was last killed.
     pub(super) unblocked_at: Option<Instant>,
     /// The last drain.
@@ -90,19 +95,20 @@ pub(crate) struct Position {
 }
 
 impl Position {
-    /// Received and not executed.
+    /// Returns the transactions that were received but are not executed yet.
     pub(crate) fn unapplied(&self) -> GtidSet {
-        self.channel
-            .as_ref()
-            .map(|channel| channel.retrieved.subtract(&self.executed))
-            .unwrap_or_default()
+        match &self.channel {
+            Some(channel) => channel.retrieved.subtract(&self.executed),
+            None => GtidSet::new(),
+        }
     }
 
+    /// Returns the transactions that are executed or in the relay log.
     pub(crate) fn received(&self) -> GtidSet {
-        self.channel.as_ref().map_or_else(
-            || self.executed.clone(),
-            |channel| self.executed.union(&channel.retrieved),
-        )
+        match &self.channel {
+            Some(channel) => self.executed.union(&channel.retrieved),
+            None => self.executed.clone(),
+        }
     }
 }
 
@@ -111,10 +117,10 @@ impl Control {
     pub fn new(target: Target, settings: Settings) -> Self {
         let reader = facts::Reader::new(&settings.schema);
         let copied = watch::Sender::new(0);
-        let (conn, killer) = (LazyConnection::new(target.clone()), LazyConnection::new(target));
+
         Self {
-            conn,
-            killer,
+            conn: LazyConnection::new(target.clone()),
+            killer: LazyConnection::new(target),
             settings,
             has_old_password: false,
             reader,
@@ -122,8 +128,8 @@ impl Control {
             no_ops: GtidSet::new(),
             copied,
             markers: 0,
-            newest_at_close: None,
-            checked_at: None,
+            last_session_as_primary: None,
+            prechecked_at: None,
             unblocked_at: None,
             draining: None,
         }
@@ -159,6 +165,11 @@ impl Control {
         self.conn.row(sql, STATEMENT_TIMEOUT).await.doing(doing)
     }
 
+    /// Like [`Self::run`], but returns all rows.
+    pub(super) async fn rows(&mut self, sql: &str, doing: &'static str) -> Result<Vec<Row>, ControlError> {
+        self.conn.rows(sql, STATEMENT_TIMEOUT).await.doing(doing)
+    }
+
     /// Returns the agent's account on the member at `address`.
     pub(super) fn at(&self, address: &str) -> Result<Target, ControlError> {
         Ok(self.conn.target().at(address)?)
@@ -178,26 +189,34 @@ impl Control {
 
     /// Readmits the clients that a fence has disconnected.
     pub(super) async fn end_offline_mode(&mut self) -> Result<(), ControlError> {
-        if self
+        let is_offline = self
             .conn
             .is_on("offline_mode", STATEMENT_TIMEOUT)
             .await
-            .doing("reading offline_mode")?
-        {
+            .doing("reading offline_mode")?;
+        if is_offline {
             self.run("SET GLOBAL offline_mode=OFF", "disabling offline_mode")
                 .await?;
         }
         Ok(())
     }
 
+    /// Reads the state of the managed channel. `None` if there is no such channel.
     pub(crate) async fn channel(&mut self) -> Result<Option<Channel>, ControlError> {
-        let row = self.replica_status().await?;
-        row.map(|row| facts::channel(&row, &self.conn.address()))
-            .transpose()
-            .doing("reading the replication status")
+        let Some(status) = self.replica_status().await? else {
+            return Ok(None);
+        };
+
+        let channel = facts::channel(&status, &self.conn.address()).doing("reading the replication status")?;
+        Ok(Some(channel))
     }
 
-    /// Returns the status of the managed channel.
+    /// Returns whether the managed channel exists and its applier runs.
+    pub(super) async fn is_applier_running(&mut self) -> Result<bool, ControlError> {
+        Ok(self.channel().await?.is_some_and(|channel| channel.sql_running))
+    }
+
+    /// Returns the `SHOW REPLICA STATUS` row of the managed channel. `None` if there is no such channel.
     pub(crate) async fn replica_status(&mut self) -> Result<Option<Row>, ControlError> {
         Ok(self.channels().await?.managed)
     }
@@ -210,12 +229,12 @@ impl Control {
 
     /// Saves the managed channel's options before a promotion or a clone deletes the channel.
     pub(super) async fn save_channel_options(&mut self) -> Result<(), ControlError> {
-        const DOING: &str = "reading the channel options";
         let status = self.replica_status().await?;
-        if let Some(options) = ChannelOptions::read(&mut self.conn, status.as_ref())
+        let options = ChannelOptions::read(&mut self.conn, status.as_ref())
             .await
-            .doing(DOING)?
-        {
+            .doing("reading the channel options")?;
+
+        if let Some(options) = options {
             self.option_store.save(options).await;
         }
         Ok(())
@@ -227,8 +246,9 @@ impl Control {
             return Ok(());
         };
 
-        // The statement would wait too, and each attempt would leave another session behind.
-        if facts::io_state(&status) == IoState::AwaitingDiskSpace && !statement.ends_with("SQL_THREAD") {
+        // If the IO thread waits for disk space, so would the statement. Each attempt would leave a session behind.
+        let affects_only_applier = statement.ends_with("SQL_THREAD");
+        if facts::io_state(&status) == IoState::AwaitingDiskSpace && !affects_only_applier {
             return Err(ControlError::NotInForce(
                 Message::new("the IO thread is waiting for disk space").with_hint("free some"),
             ));
@@ -238,6 +258,7 @@ impl Control {
         self.run(&sql, doing).await
     }
 
+    /// Reads what the server has received and executed.
     pub(crate) async fn position(&mut self) -> Result<Position, ControlError> {
         // Read the channel first. See `facts` for the reason.
         let channel = self.channel().await?;
@@ -252,14 +273,13 @@ impl Control {
 
     /// Stops the IO thread and returns the position, whose received set is then final. Works without a channel too.
     pub(crate) async fn stop_io(&mut self) -> Result<Position, ControlError> {
-        // Even if it appears stopped: a concurrent START may be in progress, and STOP waits for it.
+        // Stop it even if it appears stopped: a concurrent START may be in progress, and STOP waits for it.
         self.run_on_channel("STOP REPLICA IO_THREAD", "stopping the IO thread")
             .await?;
+
         let position = self.position().await?;
-        if position
-            .channel
-            .as_ref()
-            .is_some_and(|channel| channel.io != IoThread::No)
+        if let Some(channel) = &position.channel
+            && channel.io != IoThread::No
         {
             return Err(ControlError::NotInForce(
                 Message::new("another client restarted the IO thread")
@@ -269,46 +289,55 @@ impl Control {
         Ok(position)
     }
 
+    /// Starts the applier, unless it runs already or there is no channel. Fails if it stops again at once.
     pub(crate) async fn start_applier(&mut self) -> Result<ActionResult, ControlError> {
         if self.channel().await?.is_none_or(|channel| channel.sql_running) {
             return Ok(ActionResult::Done);
         }
+
         // A former primary's applier would otherwise wait forever for semi-sync acknowledgements.
-        crate::mysql::replication::semisync::disable_source(&mut self.conn).await?;
+        semisync::disable_source(&mut self.conn).await?;
         self.run_on_channel("START REPLICA SQL_THREAD", "starting the applier")
             .await?;
+
         match self.channel().await? {
             Some(channel) if !channel.sql_running => Err(ControlError::Replication(applier_error(&channel))),
             _ => Ok(ActionResult::Done),
         }
     }
 
-    /// Waits for `set` in short intervals, because `WAIT_FOR_EXECUTED_GTID_SET` does not notice a stopped applier.
+    /// Waits until `set` is executed. Returns `NotYet` after `limit`, and fails if the applier stops. It waits in short
+    /// intervals, because `WAIT_FOR_EXECUTED_GTID_SET` does not notice a stopped applier.
     pub(crate) async fn wait_applied(&mut self, set: &GtidSet, limit: Duration) -> Result<ActionResult, ControlError> {
         let deadline = Instant::now() + limit;
         let mut wanted = set.clone();
+
         loop {
-            let slice = APPLIER_CHECK_INTERVAL.min(deadline.saturating_duration_since(Instant::now()));
+            let wait = APPLIER_CHECK_INTERVAL.min(deadline.saturating_duration_since(Instant::now()));
             let part = wanted.first_intervals(MAX_INTERVALS_IN_SQL);
             let sql = format!(
                 "SELECT WAIT_FOR_EXECUTED_GTID_SET({}, {}) AS timed_out",
                 literal(&part.to_string()),
-                slice.as_secs_f64().max(0.001)
+                wait.as_secs_f64().max(MIN_WAIT_SECONDS)
             );
             let row = self
                 .conn
-                .row(&sql, slice + STATEMENT_TIMEOUT)
+                .row(&sql, wait + STATEMENT_TIMEOUT)
                 .await
                 .doing("waiting for the applier")?;
-            if row.number("timed_out") == Some(0) && part == wanted {
+            let part_is_applied = row.number("timed_out") == Some(0);
+            if part_is_applied && part == wanted {
                 return Ok(ActionResult::Done);
             }
+
             let position = self.position().await?;
             let missing = set.subtract(&position.executed);
             if missing.is_empty() {
                 return Ok(ActionResult::Done);
             }
-            if let Some(channel) = position.channel.filter(|channel| !channel.sql_running) {
+            if let Some(channel) = position.channel
+                && !channel.sql_running
+            {
                 return Err(ControlError::Replication(applier_error(&channel)));
             }
             if Instant::now() >= deadline {
@@ -319,6 +348,7 @@ impl Control {
     }
 }
 
+/// Describes why the channel's applier is stopped.
 pub(crate) fn applier_error(channel: &Channel) -> String {
     if channel.sql_error.is_empty() {
         "the applier is not running".into()

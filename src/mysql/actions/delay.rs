@@ -11,16 +11,14 @@ use super::control::Control;
 use crate::mysql::connection::literal;
 use crate::mysql::connection::outcome::{ActionResult, ControlError};
 
-/// See `MysqlAction::LiftDelay`.
+/// Executes `MysqlAction::LiftDelay`: stops the IO thread, and removes any `SOURCE_DELAY` without losing the relay log.
 pub(crate) async fn lift(control: &mut Control) -> Result<ActionResult, ControlError> {
     let position = control.stop_io().await?;
-    let Some(delay) = position
-        .channel
-        .map(|channel| channel.delay)
-        .filter(|delay| !delay.is_zero())
-    else {
+    let delay = position.channel.map(|channel| channel.delay).unwrap_or_default();
+    if delay.is_zero() {
         return Ok(ActionResult::Done);
-    };
+    }
+
     control
         .run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier")
         .await?;
@@ -43,10 +41,12 @@ pub(crate) async fn lift(control: &mut Control) -> Result<ActionResult, ControlE
     Ok(ActionResult::Done)
 }
 
+/// Sets the delay to 0. The statement names the current relay log position, so that MySQL keeps the relay logs.
 async fn remove_delay(control: &mut Control) -> Result<(), ControlError> {
     let Some(row) = control.replica_status().await? else {
         return Ok(());
     };
+
     let sql = format!(
         "CHANGE REPLICATION SOURCE TO SOURCE_AUTO_POSITION=0, RELAY_LOG_FILE={}, RELAY_LOG_POS={}, SOURCE_DELAY=0",
         literal(&row.text_or_empty("Relay_Log_File")),

@@ -23,9 +23,14 @@ use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperatio
 use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, literal, within};
 use crate::mysql::fencing::containment;
+use crate::mysql::replication::semisync;
 use crate::mysql::sessions::lock_waits;
 
-/// See `MysqlAction::EnableWrites`.
+/// Interval between checks that the cancelled fence statements have ended.
+const CANCEL_POLL: Duration = Duration::from_millis(5);
+
+/// Executes `MysqlAction::EnableWrites`: makes the server writable, unless `not_after` passes first. If
+/// `acknowledgements` is not 0, semi-sync is enabled beforehand with that ack count.
 pub(crate) async fn enable_writes(
     control: &mut Control,
     not_after: Moment,
@@ -34,37 +39,36 @@ pub(crate) async fn enable_writes(
     let was_replica = stop_io_and_check_applied(control).await?;
     // A long rollback blocks only the rows it changed. Writes to other rows need not wait for it.
     partial_transaction::roll_back(control).await?;
+
     if acknowledgements > 0 {
-        crate::mysql::replication::semisync::await_acknowledgements(&mut control.conn, acknowledgements).await?;
+        semisync::await_acknowledgements(&mut control.conn, acknowledgements).await?;
     }
+
     if !control.state().await?.fenced {
-        // The server may be contained. Its commits would block a rotation until the replicas are let in again.
+        // The server may be contained. Its commits would block a rotation until the replicas can connect again.
         end_containment(&mut control.conn).await?;
     } else if let Err(error) = binlog::rotate(&mut control.conn, binlog::URGENT_ROTATE_BYTES).await {
         tracing::debug!(%error, "cannot rotate the binlog; replicas must scan the current file from its start");
     }
+
     // Clients that connect now briefly see a read-only server.
     control.end_offline_mode().await?;
-    let locks = if was_replica {
-        lock_waits::of_readers(&mut control.killer).await
-    } else {
-        BTreeSet::new()
-    };
-    if was_replica
-        && let Err(error) = lock_waits::make_room(&mut control.killer, &locks, &control.settings.spare_users).await
-    {
-        tracing::warn!(event = "make_room", %error, "cannot check for free connections");
+
+    let mut reader_locks = BTreeSet::new();
+    if was_replica {
+        reader_locks = lock_waits::reader_locks(&mut control.killer).await;
+        let spare_users = &control.settings.spare_users;
+        if let Err(error) = lock_waits::free_connections(&mut control.killer, &reader_locks, spare_users).await {
+            tracing::warn!(event = "make_room", %error, "cannot check for free connections");
+        }
     }
+
     clear_read_only(&mut control.conn, not_after).await?;
-    drop(tokio::spawn(lock_waits::unblock_first_writes(
-        control.conn.target().clone(),
-        locks,
-    )));
+
+    let target = control.conn.target();
+    tokio::spawn(lock_waits::unblock_first_writes(target.clone(), reader_locks));
     // Enabling events must not delay the promotion.
-    drop(tokio::spawn(events::enable(
-        control.conn.target().clone(),
-        control.settings.schema.clone(),
-    )));
+    tokio::spawn(events::enable(target.clone(), control.settings.schema.clone()));
     Ok(ActionResult::Done)
 }
 
@@ -73,21 +77,24 @@ pub(crate) async fn enable_writes(
 async fn end_containment(conn: &mut LazyConnection) -> Result<(), ControlError> {
     let at = conn.address();
     let cancel = async {
-        while containment::cancel_read_only(conn, STATEMENT_TIMEOUT)
-            .await
-            .or_empty_if(is_unlisted)?
-        {
-            tokio::time::sleep(Duration::from_millis(5)).await;
+        loop {
+            let were_pending = containment::cancel_read_only(conn, STATEMENT_TIMEOUT)
+                .await
+                .or_empty_if(cannot_list_sessions)?;
+            if !were_pending {
+                return Ok(());
+            }
+            tokio::time::sleep(CANCEL_POLL).await;
         }
-        Ok(())
     };
+
     within(STATEMENT_TIMEOUT, &at, cancel)
         .await
         .doing("cancelling a pending fence")
 }
 
-/// A server whose sessions cannot be listed is never contained.
-fn is_unlisted(error: &MysqlError) -> bool {
+/// Returns whether the error means that the sessions cannot be listed. Such a server is never contained.
+fn cannot_list_sessions(error: &MysqlError) -> bool {
     error.is_denied() || matches!(error, MysqlError::NoProcessList { .. })
 }
 
@@ -96,20 +103,23 @@ fn is_unlisted(error: &MysqlError) -> bool {
 async fn stop_io_and_check_applied(control: &mut Control) -> Result<bool, ControlError> {
     // Nothing can arrive between this read and enabling writes.
     let position = control.stop_io().await?;
-    match position.unapplied() {
-        missing if missing.is_empty() => Ok(position.channel.is_some()),
-        missing => Err(ControlError::Unapplied {
+
+    let missing = position.unapplied();
+    if !missing.is_empty() {
+        return Err(ControlError::Unapplied {
             what: "enable writes",
             missing,
-        }),
+        });
     }
+    Ok(position.channel.is_some())
 }
 
-/// See `MysqlAction::RemoveSource`.
+/// Executes `MysqlAction::RemoveSource`: saves the options of the managed channel, and deletes it.
 pub(crate) async fn forget_source(control: &mut Control) -> Result<ActionResult, ControlError> {
     // Check again, because `RESET REPLICA ALL` discards unapplied transactions.
     stop_io_and_check_applied(control).await?;
     partial_transaction::ensure_rolled_back(control).await?;
+
     if control.channel().await?.is_some() {
         control.save_channel_options().await?;
         control.run_on_channel("STOP REPLICA", "stopping replication").await?;
@@ -120,6 +130,7 @@ pub(crate) async fn forget_source(control: &mut Control) -> Result<ActionResult,
     Ok(ActionResult::Done)
 }
 
+/// Makes the server writable and verifies that. Fails with `TooLate` if `not_after` passes first.
 async fn clear_read_only(conn: &mut LazyConnection, not_after: Moment) -> Result<(), ControlError> {
     let clock_sql = "SELECT UTC_TIMESTAMP(6) AS now";
     let now = conn
@@ -131,16 +142,17 @@ async fn clear_read_only(conn: &mut LazyConnection, not_after: Moment) -> Result
     if remaining.is_zero() {
         return Err(ControlError::TooLate);
     }
+
     let sql = statement(&now, remaining);
     conn.run(&sql, STATEMENT_TIMEOUT)
         .await
         .doing("making the server writable")?;
+
     let state = conn.state(STATEMENT_TIMEOUT).await.doing("verifying super_read_only")?;
-    if state.writable {
-        Ok(())
-    } else {
-        Err(ControlError::TooLate)
+    if !state.writable {
+        return Err(ControlError::TooLate);
     }
+    Ok(())
 }
 
 /// Returns a statement that enables writes if it runs within `remaining` of `now`, a value of the server's

@@ -44,7 +44,8 @@ const EVENTS: &str = "SELECT EVENT_SCHEMA AS db, EVENT_NAME AS name, DEFINER AS 
 
 /// Lists disabled events. Those that are not disabled manually were disabled by replication.
 const NOT_ENABLED: &str = "SELECT EVENT_SCHEMA AS db, EVENT_NAME AS name, \
-     STATUS = 'DISABLED' OR ORIGINATOR = @@server_id AS disabled_manually FROM information_schema.EVENTS WHERE STATUS <> 'ENABLED'";
+     STATUS = 'DISABLED' OR ORIGINATOR = @@server_id AS disabled_manually FROM information_schema.EVENTS \
+     WHERE STATUS <> 'ENABLED'";
 
 /// A heartbeat table row that records an event's status.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,28 +58,45 @@ struct EventRecord {
     is_disabled: bool,
 }
 
+impl EventRecord {
+    /// Returns the row for a `VALUES` list. The `epoch` column stores whether the event is disabled.
+    fn sql_values(&self) -> String {
+        let number = self.number;
+        format!(
+            "('event-{number}', {}, {}, 0, UTC_TIMESTAMP(6))",
+            literal(&self.event),
+            u8::from(self.is_disabled)
+        )
+    }
+}
+
+/// Reads the event records from the heartbeat table. There are none if the table is missing.
 async fn event_records(
     connection: &mut Connection,
     schema: &str,
     limit: Duration,
 ) -> Result<Vec<EventRecord>, MysqlError> {
     let sql = format!(
-        "SELECT SUBSTRING(server_uuid, 7) AS number, name, epoch AS off FROM {}.heartbeat WHERE server_uuid LIKE 'event-%'",
+        "SELECT SUBSTRING(server_uuid, 7) AS number, name, epoch AS off FROM {}.heartbeat \
+         WHERE server_uuid LIKE 'event-%'",
         identifier(schema)
     );
-    let record = |row: &Row| {
-        let number = row.number("number")?;
-        Some(EventRecord {
-            number,
-            event: row.text_or_empty("name"),
-            is_disabled: row.is_on("off"),
-        })
-    };
     let rows = connection
         .rows(&sql, limit)
         .await
         .or_empty_if(MysqlError::is_missing_table)?;
-    Ok(rows.iter().filter_map(record).collect())
+
+    let mut records = Vec::new();
+    for row in rows {
+        if let Some(number) = row.number("number") {
+            records.push(EventRecord {
+                number,
+                event: row.text_or_empty("name"),
+                is_disabled: row.is_on("off"),
+            });
+        }
+    }
+    Ok(records)
 }
 
 fn qualified_name(row: &Row) -> String {
@@ -96,46 +114,46 @@ fn qualified_name(row: &Row) -> String {
 /// See [`MysqlError`]. The write fails harmlessly if the server has become read-only.
 pub async fn record_disabled(conn: &mut LazyConnection, schema: &str, limit: Duration) -> Result<bool, MysqlError> {
     let connection = conn.open(limit).await?;
-    let (mut disabled, mut replica_disabled) = (BTreeSet::new(), BTreeSet::new());
+
+    let mut disabled = BTreeSet::new();
+    let mut replica_disabled = BTreeSet::new();
     for row in connection.rows(NOT_ENABLED, limit).await? {
-        let set = if row.is_on("disabled_manually") {
-            &mut disabled
+        if row.is_on("disabled_manually") {
+            disabled.insert(qualified_name(&row));
         } else {
-            &mut replica_disabled
-        };
-        set.insert(qualified_name(&row));
+            replica_disabled.insert(qualified_name(&row));
+        }
     }
-    let changed = changes(
-        &disabled,
-        &replica_disabled,
-        &event_records(connection, schema, limit).await?,
-    );
-    if changed.is_empty() {
-        return Ok(!replica_disabled.is_empty());
+
+    let records = event_records(connection, schema, limit).await?;
+    let changed = changes(&disabled, &replica_disabled, &records);
+    if !changed.is_empty() {
+        write_records(connection, schema, &changed, limit).await?;
     }
-    let row = |EventRecord {
-                   number,
-                   event,
-                   is_disabled,
-               }: &EventRecord| {
-        format!(
-            "('event-{number}', {}, {}, 0, UTC_TIMESTAMP(6))",
-            literal(event),
-            u8::from(*is_disabled)
-        )
-    };
+    Ok(!replica_disabled.is_empty())
+}
+
+/// Writes the records to the heartbeat table in one statement, and logs each.
+async fn write_records(
+    connection: &mut Connection,
+    schema: &str,
+    records: &[EventRecord],
+    limit: Duration,
+) -> Result<(), MysqlError> {
+    let values: Vec<String> = records.iter().map(EventRecord::sql_values).collect();
     // Omit INTO, because probes identify the heartbeat by `REPLACE INTO`.
     let sql = format!(
         "REPLACE {}.heartbeat (server_uuid, name, epoch, sequence, written_at) VALUES {}",
         identifier(schema),
-        changed.iter().map(row).collect::<Vec<_>>().join(", ")
+        values.join(", ")
     );
     connection.run(&sql, limit).await?;
-    for EventRecord { event, is_disabled, .. } in &changed {
+
+    for EventRecord { event, is_disabled, .. } in records {
         tracing::info!(event = "event_noted", scheduled = %event.escape_debug(), off = is_disabled,
             "recorded the event's status for the next primary");
     }
-    Ok(!replica_disabled.is_empty())
+    Ok(())
 }
 
 /// Returns the rows to write. `disabled` holds only the events that were disabled manually.
@@ -144,30 +162,35 @@ fn changes(
     replica_disabled: &BTreeSet<String>,
     records: &[EventRecord],
 ) -> Vec<EventRecord> {
+    let mut changed = Vec::new();
+    let mut used_numbers = BTreeSet::new();
+
+    // Clear the records of events that have been enabled or dropped.
+    for record in records.iter().filter(|record| record.is_disabled) {
+        used_numbers.insert(record.number);
+        let is_still_disabled = disabled.contains(&record.event) || replica_disabled.contains(&record.event);
+        if !is_still_disabled {
+            changed.push(EventRecord {
+                is_disabled: false,
+                ..record.clone()
+            });
+        }
+    }
+
+    // Give each newly disabled event the lowest free row.
     let recorded = disabled_in(records);
-    let cleared = records.iter().filter(|record| {
-        record.is_disabled && !disabled.contains(&record.event) && !replica_disabled.contains(&record.event)
-    });
-    let cleared = cleared.map(|record| EventRecord {
-        is_disabled: false,
-        ..record.clone()
-    });
-    let used: BTreeSet<u64> = records
-        .iter()
-        .filter(|record| record.is_disabled)
-        .map(|record| record.number)
-        .collect();
-    let free = (1..).filter(|number| !used.contains(number));
-    let added = disabled.difference(&recorded).zip(free);
-    cleared
-        .chain(added.map(|(event, number)| EventRecord {
+    let free_numbers = (1..).filter(|number| !used_numbers.contains(number));
+    for (event, number) in disabled.difference(&recorded).zip(free_numbers) {
+        changed.push(EventRecord {
             number,
             event: event.clone(),
             is_disabled: true,
-        }))
-        .collect()
+        });
+    }
+    changed
 }
 
+/// Returns the names of the events that are recorded as disabled.
 fn disabled_in(records: &[EventRecord]) -> BTreeSet<String> {
     records
         .iter()
@@ -181,29 +204,43 @@ fn disabled_in(records: &[EventRecord]) -> BTreeSet<String> {
 ///
 /// Returns whether `agent::effects::events` should retry, for example because a commit timed out waiting for semi-sync.
 pub async fn enable(target: Target, schema: String) -> bool {
-    let work = async {
-        let mut conn = LazyConnection::new(target);
-        let connection = super::heartbeats::open(&mut conn, STATEMENT_TIMEOUT, STATEMENT_TIMEOUT).await?;
-        let disabled = disabled_in(&event_records(connection, &schema, STATEMENT_TIMEOUT).await?);
-        let mut tried = BTreeSet::new();
-        while !untried(connection, &tried).await?.is_empty() {
-            await_acknowledgement(connection, &schema).await?;
-            connection.run("LOCK INSTANCE FOR BACKUP", STATEMENT_TIMEOUT).await?;
-            let events = untried(connection, &tried).await?;
-            let started = Instant::now();
-            for row in events.iter().take_while(|_| started.elapsed() < BATCH_TIME) {
-                take_over(connection, row, disabled.contains(&qualified_name(row))).await?;
-                tried.insert(qualified_name(row));
-            }
-            connection.run("UNLOCK INSTANCE", STATEMENT_TIMEOUT).await?;
-        }
-        Ok::<(), MysqlError>(())
+    let Err(error) = take_over_all(target, &schema).await else {
+        return false;
     };
-    let Err(error) = work.await else { return false };
+
     let warning = Message::new("events not enabled yet, will retry")
         .with_hint("look for running DDL or a backup, and grant the agent BACKUP_ADMIN");
     tracing::warn!(event = "scheduled_events", %error, "{warning}");
     true
+}
+
+/// Takes over each inherited event once, in batches that run under the backup lock.
+async fn take_over_all(target: Target, schema: &str) -> Result<(), MysqlError> {
+    let mut conn = LazyConnection::new(target);
+    let connection = super::heartbeats::open(&mut conn, STATEMENT_TIMEOUT, STATEMENT_TIMEOUT).await?;
+    let disabled = disabled_in(&event_records(connection, schema, STATEMENT_TIMEOUT).await?);
+
+    let mut tried = BTreeSet::new();
+    while !untried(connection, &tried).await?.is_empty() {
+        await_acknowledgement(connection, schema).await?;
+        connection.run("LOCK INSTANCE FOR BACKUP", STATEMENT_TIMEOUT).await?;
+
+        // List the events again, now that no client can replace one.
+        let events = untried(connection, &tried).await?;
+        let started = Instant::now();
+        for event in &events {
+            if started.elapsed() >= BATCH_TIME {
+                break;
+            }
+
+            let name = qualified_name(event);
+            take_over(connection, event, disabled.contains(&name)).await?;
+            tried.insert(name);
+        }
+
+        connection.run("UNLOCK INSTANCE", STATEMENT_TIMEOUT).await?;
+    }
+    Ok(())
 }
 
 /// Disables every event of a restored server, without logging. None runs meanwhile, even if the server was read-only.
@@ -212,36 +249,34 @@ pub async fn enable(target: Target, schema: String) -> bool {
 /// # Errors
 /// See [`MysqlError`]. The server may be left without `super_read_only`.
 pub(crate) async fn disable_all(admin: &mut Connection, scheduler: bool) -> Result<(), MysqlError> {
-    let state = "SELECT @@super_read_only AS read_only, @@event_scheduler = 'ON' AS is_on";
-    let state = admin.row(state, STATEMENT_TIMEOUT).await?;
-    let stop = state.is_on("is_on").then_some("SET GLOBAL event_scheduler=OFF");
-    for sql in stop
-        .into_iter()
-        .chain([DISABLE_LOGGING, "SET GLOBAL super_read_only=OFF"])
-    {
-        admin.run(sql, STATEMENT_TIMEOUT).await?;
+    let sql = "SELECT @@super_read_only AS read_only, @@event_scheduler = 'ON' AS is_on";
+    let before = admin.row(sql, STATEMENT_TIMEOUT).await?;
+    let was_read_only = before.is_on("read_only");
+    let scheduler_was_on = before.is_on("is_on");
+
+    if scheduler_was_on {
+        admin.run("SET GLOBAL event_scheduler=OFF", STATEMENT_TIMEOUT).await?;
     }
-    for row in admin
-        .rows(&format!("{EVENTS} WHERE STATUS <> 'DISABLED'"), STATEMENT_TIMEOUT)
-        .await?
-    {
-        // It must not run, even if that changes its character set.
-        if !alter(admin, &row, "DISABLE").await? {
-            let (definer, name) = (account(&row.text_or_empty("definer")), qualified_name(&row));
-            admin
-                .run(
-                    &format!("ALTER DEFINER = {definer} EVENT {name} DISABLE"),
-                    STATEMENT_TIMEOUT,
-                )
-                .await?;
+    admin.run(DISABLE_LOGGING, STATEMENT_TIMEOUT).await?;
+    admin.run("SET GLOBAL super_read_only=OFF", STATEMENT_TIMEOUT).await?;
+
+    let not_disabled = format!("{EVENTS} WHERE STATUS <> 'DISABLED'");
+    for event in admin.rows(&not_disabled, STATEMENT_TIMEOUT).await? {
+        let is_altered = alter(admin, &event, "DISABLE").await?;
+        if !is_altered {
+            // The event must not run, even if disabling it changes its character set.
+            let definer = account(&event.text_or_empty("definer"));
+            let name = qualified_name(&event);
+            let sql = format!("ALTER DEFINER = {definer} EVENT {name} DISABLE");
+            admin.run(&sql, STATEMENT_TIMEOUT).await?;
         }
     }
-    let read_only = state.is_on("read_only").then_some("SET GLOBAL super_read_only=ON");
-    for sql in read_only
-        .into_iter()
-        .chain(scheduler.then_some("SET GLOBAL event_scheduler=ON"))
-    {
-        admin.run(sql, STATEMENT_TIMEOUT).await?;
+
+    if was_read_only {
+        admin.run("SET GLOBAL super_read_only=ON", STATEMENT_TIMEOUT).await?;
+    }
+    if scheduler {
+        admin.run("SET GLOBAL event_scheduler=ON", STATEMENT_TIMEOUT).await?;
     }
     Ok(())
 }
@@ -253,6 +288,7 @@ pub(crate) async fn disown(admin: &mut Connection, server_id: &str, version: Ver
     } else {
         "DISABLE ON REPLICA"
     };
+
     let sql = format!("{EVENTS} WHERE STATUS <> 'DISABLED' AND ORIGINATOR = {server_id}");
     for row in admin.rows(&sql, STATEMENT_TIMEOUT).await? {
         alter(admin, &row, state).await?;
@@ -260,8 +296,8 @@ pub(crate) async fn disown(admin: &mut Connection, server_id: &str, version: Ver
     Ok(())
 }
 
-/// Proves that commits complete. One that waited under the backup lock would keep us from unlocking the account of the
-/// replica that it waits for.
+/// Commits a marker to prove that commits complete. A commit that waited under the backup lock would keep us from
+/// unlocking the account of the replica that it waits for.
 async fn await_acknowledgement(connection: &mut Connection, schema: &str) -> Result<(), MysqlError> {
     let marker = super::heartbeats::marker(schema, "events", 0);
     connection
@@ -270,6 +306,7 @@ async fn await_acknowledgement(connection: &mut Connection, schema: &str) -> Res
         .or_empty_if(MysqlError::is_missing_table)
 }
 
+/// Lists the inherited events whose names are not in `tried`.
 async fn untried(connection: &mut Connection, tried: &BTreeSet<String>) -> Result<Vec<Row>, MysqlError> {
     let mut events = connection
         .rows(&format!("{EVENTS} WHERE {INHERITED}"), STATEMENT_TIMEOUT)
@@ -278,11 +315,16 @@ async fn untried(connection: &mut Connection, tried: &BTreeSet<String>) -> Resul
     Ok(events)
 }
 
-/// Alters one event and logs the result. Fails only if a retry may succeed.
+/// Enables one event, or disables it if it `is_disabled` on the old primary, and logs the result. Fails only if a retry
+/// may succeed.
 async fn take_over(connection: &mut Connection, row: &Row, is_disabled: bool) -> Result<(), MysqlError> {
     // A name with a line break could forge a log entry.
-    let [db, event] = ["db", "name"].map(|column| row.text_or_empty(column).escape_debug().to_string());
-    match alter(connection, row, if is_disabled { "DISABLE" } else { "ENABLE" }).await {
+    let db = row.text_or_empty("db").escape_debug().to_string();
+    let event = row.text_or_empty("name").escape_debug().to_string();
+
+    let state = if is_disabled { "DISABLE" } else { "ENABLE" };
+    let is_altered = alter(connection, row, state).await;
+    match is_altered {
         Ok(false) => {
             let warning = Message::new("event not enabled: its name or definer cannot be quoted in its character set")
                 .with_hint("recreate the event in utf8mb4");
@@ -305,34 +347,41 @@ async fn take_over(connection: &mut Connection, row: &Row, is_disabled: bool) ->
     Ok(())
 }
 
-/// Sets the event's state. Returns false, without a change, if no safe statement exists.
+/// Sets the event's state, and keeps its definer and character sets. Returns false, without a change, if the statement
+/// cannot be written safely in the event's character set.
 async fn alter(connection: &mut Connection, row: &Row, state: &str) -> Result<bool, MysqlError> {
-    let text = |column| row.text_or_empty(column);
-    let alter = format!(
-        "ALTER DEFINER = {} EVENT {} {state}",
-        account(&text("definer")),
-        qualified_name(row)
-    );
-    let (charset, statement) = match encode(connection, &alter, &text("client")).await? {
-        Some(encoded) => (text("client"), encoded),
+    let definer = account(&row.text_or_empty("definer"));
+    let sql = format!("ALTER DEFINER = {} EVENT {} {state}", definer, qualified_name(row));
+
+    let mut charset = row.text_or_empty("client");
+    let statement = match encode(connection, &sql, &charset).await? {
+        Some(encoded) => encoded,
         // An ASCII body means the same in utf8mb4.
-        None if row.text("body").is_some_and(|body| body.is_ascii()) => ("utf8mb4".to_owned(), alter.into_bytes()),
+        None if row.text("body").is_some_and(|body| body.is_ascii()) => {
+            charset = "utf8mb4".to_owned();
+            sql.into_bytes()
+        }
         None => return Ok(false),
     };
+
     let session = format!(
         "SET SESSION character_set_client = {}, collation_connection = {}",
         literal(&charset),
-        literal(&text("collation")),
+        literal(&row.text_or_empty("collation")),
     );
     connection.run(&session, STATEMENT_TIMEOUT).await?;
     let altered = connection.map_rows(&statement, STATEMENT_TIMEOUT, drop).await;
-    // Reported as a lost connection so that the caller sends nothing more in the wrong character set.
-    let restored = connection.run(&format!("SET {UTF8}"), STATEMENT_TIMEOUT).await;
-    restored.map_err(|error| MysqlError::Lost {
-        at: connection.at().to_owned(),
-        why: error.message(),
-    })?;
-    altered.map(|_| true)
+
+    if let Err(error) = connection.run(&format!("SET {UTF8}"), STATEMENT_TIMEOUT).await {
+        // Report a lost connection, so that the caller sends nothing more in the wrong character set.
+        return Err(MysqlError::Lost {
+            at: connection.at().to_owned(),
+            why: error.message(),
+        });
+    }
+
+    altered?;
+    Ok(true)
 }
 
 /// Has the server encode `statement` in `charset`. Sent as UTF-8, the last byte of a name could combine with the
@@ -343,14 +392,24 @@ async fn encode(connection: &mut Connection, statement: &str, charset: &str) -> 
     if statement.is_ascii() {
         return Ok(Some(statement.into()));
     }
+
     let converted = format!("CONVERT({} USING {})", literal(statement), literal(charset));
     let sql = format!("SELECT CAST({converted} AS BINARY) AS encoded, CONVERT({converted} USING utf8mb4) AS decoded");
     let row = connection.row(&sql, STATEMENT_TIMEOUT).await?;
-    let lossless = row.text_or_empty("decoded") == statement;
-    let backticks = |bytes: &[u8]| bytes.iter().filter(|byte| **byte == b'`').count();
-    Ok(row
-        .bytes("encoded")
-        .filter(|encoded| lossless && backticks(encoded) == backticks(statement.as_bytes())))
+    let Some(encoded) = row.bytes("encoded") else {
+        return Ok(None);
+    };
+
+    let is_lossless = row.text_or_empty("decoded") == statement;
+    let keeps_quoting = count_backticks(&encoded) == count_backticks(statement.as_bytes());
+    if !is_lossless || !keeps_quoting {
+        return Ok(None);
+    }
+    Ok(Some(encoded))
+}
+
+fn count_backticks(bytes: &[u8]) -> usize {
+    bytes.iter().filter(|byte| **byte == b'`').count()
 }
 
 /// Quotes `user@host` as an account. The user may contain an `@`, the host never does.

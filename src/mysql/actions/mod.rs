@@ -5,13 +5,17 @@
 
 pub(crate) mod accounts;
 mod binlog;
+mod change_source;
 pub mod clone;
 pub(crate) mod commit_delay;
+mod compare;
 pub mod control;
 mod delay;
 mod disable_writes;
+mod disconnect_clients;
 pub mod enable_writes;
 pub mod events;
+mod fetch;
 pub(crate) mod flushing;
 pub(super) mod heartbeats;
 pub(crate) mod no_ops;
@@ -20,51 +24,43 @@ mod plugins;
 mod relay_log;
 pub(super) mod replicate;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use mysql_ha_core::model::action::{MysqlAction, Tries};
+use mysql_ha_core::model::action::MysqlAction;
+use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::message::Message;
 
-use super::connection::error::MysqlError;
 use super::connection::outcome::{ActionResult, ControlError, WithOperation};
-use super::connection::queries::Queries;
 use super::connection::{LazyConnection, STATEMENT_TIMEOUT, identifier};
 use super::peer;
 use super::replication::semisync::{self, restarts_read_only};
-use super::sessions::blockers::Session;
-use super::sessions::spared::is_exempt;
-use super::sessions::{blockers, drain, dump_threads, lock_waits};
+use super::sessions::{drain, dump_threads, lock_waits};
+use change_source::Route;
 use control::Control;
-use replicate::Route;
-
-/// Further sessions are killed in the background. Thousands take seconds, and the new primary's commits may be waiting
-/// for this server to start replicating.
-const MAX_INLINE_KILLS: usize = 50;
-
-/// Grace period for running statements after a demotion. Equals the default of `route.drain`.
-const DRAIN_TIME: Duration = Duration::from_secs(5);
 
 /// An applier that is blocked again within this time would not catch up by killing one session after another.
-const RELAPSE: Duration = Duration::from_secs(10);
+const BLOCKED_AGAIN_WINDOW: Duration = Duration::from_secs(10);
 /// How often such an applier is checked for the next lock.
-const RELAPSE_POLL: Duration = Duration::from_millis(200);
+const BLOCKED_AGAIN_POLL: Duration = Duration::from_millis(200);
 
 impl Control {
+    /// Executes one action. If a failover waits for the action, also kills the clients whose locks hold it up.
     pub async fn execute(&mut self, action: &MysqlAction) -> Result<ActionResult, ControlError> {
         use MysqlAction::{EnableWrites, Fetch, LiftDelay, StartApplier, StopIo};
+
         // Writes are down until these finish. A statement may also be queued behind another session's STOP REPLICA,
         // which waits for a blocked applier.
-        let is_awaited = matches!(
+        let delays_failover = matches!(
             action,
             StopIo | StartApplier | LiftDelay | Fetch { .. } | EnableWrites { .. }
         );
+
         let watchdog = lock_waits::keep_unblocked(self.conn.target().clone(), self.conn.id());
         tokio::select! {
             result = self.perform(action) => result,
-            never = watchdog, if is_awaited => never,
+            never = watchdog, if delays_failover => never,
         }
     }
 
@@ -74,26 +70,18 @@ impl Control {
                 // In this order, so that a restarted IO thread acknowledges nothing
                 // (`docs/internals/hazards.md#4-ack-after-vote`).
                 semisync::set_replica(&mut self.conn, false).await?;
-                self.stop_io().await.map(|_| ActionResult::Done)
+                self.stop_io().await?;
+                Ok(ActionResult::Done)
             }
             MysqlAction::StartApplier => {
                 self.start_applier().await?;
                 self.unblock_applier().await
             }
-            MysqlAction::WaitApplied { set, limit } => {
-                // Only the first lock holder gets time to finish. Several in a row would add up.
-                let was_blocked = self.unblocked_at.is_some_and(|at| at.elapsed() < RELAPSE);
-                let limit = if was_blocked { RELAPSE_POLL.min(*limit) } else { *limit };
-                let result = self.wait_applied(set, limit).await?;
-                if result != ActionResult::Done && was_blocked {
-                    self.unblock_applier().await?;
-                }
-                Ok(result)
-            }
+            MysqlAction::WaitApplied { set, limit } => self.wait_for_applier(set, *limit).await,
             MysqlAction::RelaxFlushing { .. } => flushing::relax(&mut self.conn).await,
             MysqlAction::RestoreFlushing => flushing::restore(&mut self.conn).await,
             MysqlAction::LiftDelay => delay::lift(self).await,
-            MysqlAction::Fetch { from, set, limit } => replicate::fetch(self, from, set, *limit).await,
+            MysqlAction::Fetch { from, set, limit } => fetch::fetch(self, from, set, *limit).await,
             MysqlAction::Replicate {
                 address,
                 server_uuid,
@@ -102,17 +90,10 @@ impl Control {
                 acknowledge,
             } => {
                 let source = via.as_ref().unwrap_or(address);
-                replicate::replicate(
-                    self,
-                    address,
-                    server_uuid,
-                    source,
-                    known,
-                    Route::Local {
-                        acknowledge: *acknowledge,
-                    },
-                )
-                .await
+                let route = Route::Local {
+                    acknowledge: *acknowledge,
+                };
+                replicate::replicate(self, address, server_uuid, source, known, route).await
             }
             MysqlAction::FollowSource {
                 address,
@@ -123,7 +104,7 @@ impl Control {
                 let source = via.as_ref().unwrap_or(address);
                 replicate::replicate(self, address, server_uuid, source, known, Route::Remote).await
             }
-            MysqlAction::Compare { address, server_uuid } => replicate::compare(self, address, server_uuid).await,
+            MysqlAction::Compare { address, server_uuid } => compare::compare(self, address, server_uuid).await,
             MysqlAction::ReplicateFromTarget {
                 address,
                 server_uuid,
@@ -131,18 +112,12 @@ impl Control {
                 acknowledge,
             } => {
                 // A rollback could not get the IO thread back from a frozen target.
-                peer::reach(&self.at(address)?, replicate::REACH_TIMEOUT, true, Tries::One).await?;
-                replicate::replicate(
-                    self,
-                    address,
-                    server_uuid,
-                    address,
-                    final_set,
-                    Route::Local {
-                        acknowledge: *acknowledge,
-                    },
-                )
-                .await
+                replicate::require_greeting(self, address).await?;
+
+                let route = Route::Local {
+                    acknowledge: *acknowledge,
+                };
+                replicate::replicate(self, address, server_uuid, address, final_set, route).await
             }
             MysqlAction::ReconcileHeartbeats {
                 address,
@@ -197,7 +172,7 @@ impl Control {
                 .map(|_| ActionResult::Done),
             MysqlAction::PersistReadOnly => self.persist_read_only().await,
             MysqlAction::CreateHeartbeatTable => self.create_heartbeat_table().await,
-            MysqlAction::DisconnectClients => self.end_client_connections().await,
+            MysqlAction::DisconnectClients => disconnect_clients::disconnect(self).await,
             MysqlAction::Evict { member, users } => accounts::evict(self, member, users).await,
             MysqlAction::Readmit { member } => accounts::readmit(self, member).await,
             MysqlAction::DisconnectReplicas { replicas } => dump_threads::disconnect(&mut self.conn, replicas).await,
@@ -209,16 +184,34 @@ impl Control {
         }
     }
 
-    /// Kills the clients for which an applier waits. If that is needed again, keeps all clients out until this server
-    /// is promoted or follows a primary.
+    /// Waits up to `limit` for `set` to be applied. If clients have recently blocked the applier, waits only briefly,
+    /// and then kills any that block it now.
+    async fn wait_for_applier(&mut self, set: &GtidSet, limit: Duration) -> Result<ActionResult, ControlError> {
+        // Only the first lock holder gets time to finish. Several in a row would add up.
+        let was_blocked = self.unblocked_at.is_some_and(|at| at.elapsed() < BLOCKED_AGAIN_WINDOW);
+        if !was_blocked {
+            return self.wait_applied(set, limit).await;
+        }
+
+        let result = self.wait_applied(set, BLOCKED_AGAIN_POLL.min(limit)).await?;
+        if result != ActionResult::Done {
+            self.unblock_applier().await?;
+        }
+        Ok(result)
+    }
+
+    /// Kills the clients for which an applier waits. If that is soon needed again, keeps all clients out until this
+    /// server is promoted or replicates from a primary.
     async fn unblock_applier(&mut self) -> Result<ActionResult, ControlError> {
-        let killed = lock_waits::unblock(&mut self.conn, |session| session.replicates, "the applier").await;
-        if killed.doing("killing sessions that block the applier")?
-            && self
-                .unblocked_at
-                .replace(Instant::now())
-                .is_some_and(|at| at.elapsed() < RELAPSE)
-        {
+        let killed_any = lock_waits::unblock(&mut self.conn, |session| session.replicates, "the applier")
+            .await
+            .doing("killing sessions that block the applier")?;
+        if !killed_any {
+            return Ok(ActionResult::Done);
+        }
+
+        let previous_kill = self.unblocked_at.replace(Instant::now());
+        if previous_kill.is_some_and(|at| at.elapsed() < BLOCKED_AGAIN_WINDOW) {
             tracing::warn!(
                 event = "applier_freed",
                 "clients keep blocking the applier; enabling offline_mode"
@@ -232,15 +225,19 @@ impl Control {
         Ok(ActionResult::Done)
     }
 
+    /// Makes mysqld restart read-only, with replication stopped and replica-side semi-sync off. Fails if a restart
+    /// would ignore these settings.
     pub(crate) async fn persist_read_only(&mut self) -> Result<ActionResult, ControlError> {
         if self.is_persisted().await? {
             return Ok(ActionResult::Done);
         }
+
         let sql = "SET PERSIST_ONLY super_read_only=ON, PERSIST_ONLY read_only=ON, PERSIST_ONLY skip_replica_start=ON";
         self.reader.forget();
         self.run(sql, "persisting super_read_only and skip_replica_start")
             .await?;
         semisync::persist_replica_off(&mut self.conn).await?;
+
         if self.is_persisted().await? {
             return Ok(ActionResult::Done);
         }
@@ -250,6 +247,7 @@ impl Control {
         ))
     }
 
+    /// Returns whether a restart would use the settings of [`Self::persist_read_only`].
     async fn is_persisted(&mut self) -> Result<bool, ControlError> {
         const SQL: &str = concat!("SELECT ", restarts_read_only!(), " AS persisted");
         Ok(self.row(SQL, "reading persisted variables").await?.is_on("persisted"))
@@ -259,6 +257,7 @@ impl Control {
     /// without logging, to distinguish a hung storage engine from a missing acknowledgement.
     async fn create_heartbeat_table(&mut self) -> Result<ActionResult, ControlError> {
         let schema = identifier(&self.settings.schema);
+
         // Check first. `IF NOT EXISTS` is logged even if it creates nothing, which would add GTIDs on every restart.
         let check = format!("SELECT 1 FROM {schema}.heartbeat, {schema}.local LIMIT 0");
         match self.conn.rows(&check, STATEMENT_TIMEOUT).await {
@@ -266,19 +265,23 @@ impl Control {
             Err(error) if error.is_missing_table() => {}
             Err(error) => return Err(error).doing("checking for the heartbeat table"),
         }
-        for sql in [
+
+        let statements = [
             format!("CREATE DATABASE IF NOT EXISTS {schema}"),
             format!(
-                "CREATE TABLE IF NOT EXISTS {schema}.heartbeat (server_uuid CHAR(36) CHARACTER SET ascii NOT NULL PRIMARY KEY, \
+                "CREATE TABLE IF NOT EXISTS {schema}.heartbeat \
+                 (server_uuid CHAR(36) CHARACTER SET ascii NOT NULL PRIMARY KEY, \
                  name VARCHAR(255) CHARACTER SET utf8mb4 NOT NULL, epoch BIGINT UNSIGNED NOT NULL, \
-                 sequence BIGINT UNSIGNED NOT NULL, written_at TIMESTAMP(6) NOT NULL COMMENT 'UTC clock of the server') \
+                 sequence BIGINT UNSIGNED NOT NULL, \
+                 written_at TIMESTAMP(6) NOT NULL COMMENT 'UTC clock of the server') \
                  ENGINE=InnoDB"
             ),
             format!(
                 "CREATE TABLE IF NOT EXISTS {schema}.local (id TINYINT NOT NULL PRIMARY KEY, \
                  written_at TIMESTAMP(6) NOT NULL) ENGINE=InnoDB COMMENT 'written unlogged by every server for itself'"
             ),
-        ] {
+        ];
+        for sql in statements {
             self.run(&sql, "creating the heartbeat table").await?;
         }
         Ok(ActionResult::Done)
@@ -287,79 +290,16 @@ impl Control {
     /// Commits a marker in the background, because it may block on semi-sync like any other commit.
     async fn commit_marker(&mut self) -> Result<ActionResult, ControlError> {
         const ROWS: u32 = 64;
+        const COMMIT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+
         self.markers = self.markers.wrapping_add(1);
         let sql = heartbeats::marker(&self.settings.schema, self.markers % ROWS, self.markers);
+
         let mut conn = LazyConnection::without_lock_timeout(self.conn.target().clone());
         heartbeats::open(&mut conn, STATEMENT_TIMEOUT, STATEMENT_TIMEOUT)
             .await
             .doing("connecting to write a marker transaction")?;
-        tokio::spawn(async move { conn.run(&sql, Duration::from_secs(24 * 3600)).await });
+        tokio::spawn(async move { conn.run(&sql, COMMIT_TIMEOUT).await });
         Ok(ActionResult::Done)
     }
-
-    /// Kills client sessions so that applications reconnect to the new primary. Busy sessions get a grace period, which
-    /// runs in the background so that it does not block the executor.
-    async fn end_client_connections(&mut self) -> Result<ActionResult, ControlError> {
-        let mut sessions = blockers::sessions(&mut self.conn, STATEMENT_TIMEOUT)
-            .await
-            .doing("reading the process list")?;
-        sessions.retain(|session| !is_exempt(session, self.conn.target().user(), &self.settings.spare_users));
-        // The server counts as a replica as soon as it is read-only, so newer sessions are readers and may stay. After
-        // an agent restart the cutoff is unknown, and they are killed too.
-        let is_newer = |session: &Session| self.newest_at_close.is_some_and(|newest| session.id > newest);
-        sessions.retain(|session| !is_newer(session) && !session.is_system);
-        // A router with `keep_sessions` reads each session's state, and then closes it. The read port has no name, and
-        // its sessions may have a reason to stay.
-        let mut routed = drain::routed_sessions(&mut self.conn)
-            .await
-            .doing("reading connection attributes")?;
-        let old: BTreeSet<u64> = sessions.iter().map(|session| session.id).collect();
-        let spared: BTreeSet<u64> = routed.values().flatten().copied().collect();
-        sessions.retain(|session| !spared.contains(&session.id));
-        routed.remove("");
-        routed.values_mut().for_each(|ids| ids.retain(|id| old.contains(id)));
-        tokio::spawn(end_abandoned_sessions(
-            LazyConnection::new(self.conn.target().clone()),
-            routed,
-        ));
-        let (idle, busy): (Vec<Session>, Vec<Session>) = sessions.into_iter().partition(Session::is_idle);
-        let [mut idle, busy] =
-            [idle, busy].map(|sessions| sessions.iter().map(|session| session.id).collect::<Vec<_>>());
-        let more_idle = idle.split_off(idle.len().min(MAX_INLINE_KILLS));
-        let mut conn = LazyConnection::new(self.conn.target().clone());
-        let drain_deadline = Instant::now() + DRAIN_TIME;
-        tokio::spawn(async move {
-            conn.kill(more_idle).await?;
-            tokio::time::sleep_until(drain_deadline).await;
-            conn.kill(busy).await
-        });
-        self.conn.kill(idle).await.doing("killing client connections")?;
-        Ok(ActionResult::Done)
-    }
-}
-
-/// Kills the sessions of each router that moves none of them for [`DRAIN_TIME`]. It may never learn of the switchover.
-async fn end_abandoned_sessions(
-    mut conn: LazyConnection,
-    mut routed: BTreeMap<String, Vec<u64>>,
-) -> Result<(), MysqlError> {
-    while routed.values().any(|ids| !ids.is_empty()) {
-        tokio::time::sleep(DRAIN_TIME).await;
-        let remaining: BTreeSet<u64> = drain::routed_sessions(&mut conn)
-            .await?
-            .into_values()
-            .flatten()
-            .collect();
-        for (router, ids) in routed.iter_mut().filter(|(_, ids)| !ids.is_empty()) {
-            let before = ids.len();
-            ids.retain(|id| remaining.contains(id));
-            if ids.len() == before {
-                let warning = Message::new("closing the sessions that a router has not moved")
-                    .with_hint("check that it runs and reaches ZooKeeper");
-                tracing::warn!(event = "router_late", ?router, sessions = before, "{warning}");
-                conn.kill(std::mem::take(ids)).await?;
-            }
-        }
-    }
-    Ok(())
 }

@@ -42,13 +42,52 @@ pub(crate) struct Truncated {
     pub(crate) at: u64,
 }
 
+/// A position in the binary log at which a scan can start.
+#[derive(Debug)]
+struct Checkpoint {
+    file: String,
+    offset: u64,
+}
+
+impl Checkpoint {
+    /// Reads the end of the log from the binary log's status row.
+    fn at_end(status: &Row) -> Option<Self> {
+        Some(Self {
+            file: status.text("File")?,
+            offset: status.number("Position")?,
+        })
+    }
+}
+
+/// Recent positions in the binary log. They avoid reading a whole 1 GiB file during a failover.
+#[derive(Debug, Default)]
+struct Checkpoints {
+    /// The end of the log at the checkpoint before `latest`.
+    previous: Option<Checkpoint>,
+    /// The end of the log at the last checkpoint.
+    latest: Option<Checkpoint>,
+    /// The end of the last maintenance statement that a scan found.
+    last_found: Option<Checkpoint>,
+}
+
+impl Checkpoints {
+    /// Returns the offsets in `file` at which a scan can start, including that of the first event.
+    fn starts_in(&self, file: &str) -> BTreeSet<u64> {
+        let mut starts = BTreeSet::from([FIRST_EVENT]);
+        for checkpoint in [&self.previous, &self.latest, &self.last_found].into_iter().flatten() {
+            if checkpoint.file == file {
+                starts.insert(checkpoint.offset);
+            }
+        }
+        starts
+    }
+}
+
 /// Looks up transactions in the local binary log.
 #[derive(Debug)]
 pub(crate) struct Scanner {
     conn: LazyConnection,
-    /// Two recent ends of the log (file, offset), older first, and where the last scan ended. They spare reading a
-    /// 1 GiB file during a failover.
-    checkpoints: [Option<(String, u64)>; 3],
+    checkpoints: Checkpoints,
     checkpointed_at: Option<Instant>,
 }
 
@@ -64,20 +103,21 @@ impl Scanner {
 
     /// Forgets all log positions. Call this when the binary log may have been replaced.
     pub(crate) fn clear_checkpoints(&mut self) {
-        (self.checkpoints, self.checkpointed_at) = Default::default();
+        self.checkpoints = Checkpoints::default();
+        self.checkpointed_at = None;
     }
 
     /// Records the end of the log if a checkpoint is due. A failure only makes the next scan longer.
     pub(crate) async fn checkpoint(&mut self) {
-        if self
-            .checkpointed_at
-            .is_some_and(|at| at.elapsed() < CHECKPOINT_INTERVAL)
+        if let Some(last) = self.checkpointed_at
+            && last.elapsed() < CHECKPOINT_INTERVAL
         {
             return;
         }
-        if let Ok(Some(row)) = self.conn.binary_log_status(STATEMENT_TIMEOUT).await {
-            self.checkpoints[0] = self.checkpoints[1].take();
-            self.checkpoints[1] = row.text("File").zip(row.number("Position"));
+
+        if let Ok(Some(status)) = self.conn.binary_log_status(STATEMENT_TIMEOUT).await {
+            self.checkpoints.previous = self.checkpoints.latest.take();
+            self.checkpoints.latest = Checkpoint::at_end(&status);
         }
         self.checkpointed_at = Some(Instant::now());
     }
@@ -89,23 +129,21 @@ impl Scanner {
     pub(crate) async fn scan(&mut self, wanted: &GtidSet) -> Result<(Scan, Vec<Truncated>), MysqlError> {
         let mut search = Search::default();
         let mut remaining = wanted.clone();
-        for log in self
-            .conn
-            .rows("SHOW BINARY LOGS", STATEMENT_TIMEOUT)
-            .await?
-            .iter()
-            .rev()
-        {
-            let (file, size) = (log.text_or_empty("Log_name"), log.number("File_size").unwrap_or(0));
-            search.wanted = remaining.subtract(&self.previous_gtids(&file).await?);
+
+        let logs = self.conn.rows("SHOW BINARY LOGS", STATEMENT_TIMEOUT).await?;
+        for log in logs.iter().rev() {
+            let file = log.text_or_empty("Log_name");
+            let in_older_files = self.previous_gtids(&file).await?;
+            search.wanted = remaining.subtract(&in_older_files);
             remaining = remaining.subtract(&search.wanted);
-            let checkpoints = self.checkpoints.iter().flatten().filter(|(name, _)| *name == file);
-            let starts: BTreeSet<u64> = checkpoints.map(|(_, offset)| *offset).chain([FIRST_EVENT]).collect();
-            let mut end = size;
-            for start in starts.into_iter().rev() {
+
+            // The checkpoints divide the file into parts. Read the newest part first.
+            let mut end = log.number("File_size").unwrap_or(0);
+            for start in self.checkpoints.starts_in(&file).into_iter().rev() {
                 self.read(&file, start, end, &mut search).await?;
                 end = start;
             }
+
             if remaining.is_empty() || search.changes >= MAX_CHANGES {
                 break;
             }
@@ -113,18 +151,15 @@ impl Scanner {
         Ok((search.found, search.truncated))
     }
 
+    /// Returns the transactions that were logged before `file` began.
     async fn previous_gtids(&mut self, file: &str) -> Result<GtidSet, MysqlError> {
-        let events = self
-            .conn
-            .rows(
-                &format!("SHOW BINLOG EVENTS IN {} LIMIT 2", literal(file)),
-                STATEMENT_TIMEOUT,
-            )
-            .await?;
-        let previous = events
-            .iter()
-            .find(|event| event.text_or_empty("Event_type") == "Previous_gtids");
-        previous.map_or_else(|| Ok(GtidSet::new()), |event| event.gtids("Info", file))
+        let sql = format!("SHOW BINLOG EVENTS IN {} LIMIT 2", literal(file));
+        for event in self.conn.rows(&sql, STATEMENT_TIMEOUT).await? {
+            if event.text_or_empty("Event_type") == "Previous_gtids" {
+                return event.gtids("Info", file);
+            }
+        }
+        Ok(GtidSet::new())
     }
 
     /// Feeds the events from `offset` to `end` into `search`, until it has found everything.
@@ -132,21 +167,26 @@ impl Scanner {
         search.current = None;
         while offset < end && !search.wanted.is_empty() && search.changes < MAX_CHANGES {
             let sql = format!("SHOW BINLOG EVENTS IN {} FROM {offset} LIMIT {PAGE}", literal(file));
+
+            // Each event is processed as it arrives, so that only one is in memory at a time.
             let feed = |event: Row| {
-                let end = event.number("End_log_pos").unwrap_or(0);
-                let position = (file, event.number("Pos").unwrap_or(0));
-                if search.feed(&event.text_or_empty("Event_type"), &event.lossy_text("Info"), position) {
-                    self.checkpoints[2] = Some((file.to_owned(), end));
+                let event_type = event.text_or_empty("Event_type");
+                let event_start = event.number("Pos").unwrap_or(0);
+                let event_end = event.number("End_log_pos").unwrap_or(0);
+
+                let found_maintenance = search.feed(&event_type, &event.lossy_text("Info"), (file, event_start));
+                if found_maintenance {
+                    self.checkpoints.last_found = Some(Checkpoint {
+                        file: file.to_owned(),
+                        offset: event_end,
+                    });
                 }
-                end
+                event_end
             };
-            let ends = self
-                .conn
-                .open(STATEMENT_TIMEOUT)
-                .await?
-                .map_rows(sql.as_bytes(), PAGE_TIMEOUT, feed)
-                .await?;
-            match ends.into_iter().max() {
+            let connection = self.conn.open(STATEMENT_TIMEOUT).await?;
+            let event_ends = connection.map_rows(sql.as_bytes(), PAGE_TIMEOUT, feed).await?;
+
+            match event_ends.into_iter().max() {
                 Some(next) if next > offset => offset = next,
                 _ => break,
             }
@@ -160,45 +200,71 @@ impl Scanner {
 struct Search {
     /// Transactions that are not classified yet.
     wanted: GtidSet,
-    /// The wanted transaction being read, and whether its `BEGIN` was seen.
-    current: Option<(GtidSet, bool)>,
+    /// The wanted transaction being read, if any.
+    current: Option<Transaction>,
     found: Scan,
     truncated: Vec<Truncated>,
     /// How many wanted transactions change data.
     changes: u32,
 }
 
+/// A transaction whose events are being read.
+struct Transaction {
+    gtid: GtidSet,
+    /// Whether its `BEGIN` was seen.
+    has_begun: bool,
+}
+
 impl Search {
-    /// Returns whether the event was the whole of a wanted maintenance statement.
+    /// Processes the event at offset `at` of `file`. Returns whether it was a wanted maintenance statement.
     fn feed(&mut self, event_type: &str, info: &str, (file, at): (&str, u64)) -> bool {
         if event_type.starts_with("Gtid") {
-            // SET @@SESSION.GTID_NEXT= 'uuid:5'
-            let gtid = info.split('\'').nth(1).and_then(|gtid| gtid.parse().ok());
-            self.current = gtid.filter(|gtid| self.wanted.contains(gtid)).map(|gtid| (gtid, false));
+            self.current = self.wanted_transaction(info);
             return false;
         }
-        let Some((gtid, in_body)) = self.current.take() else {
+        let Some(Transaction { gtid, has_begun }) = self.current.take() else {
             return false;
         };
-        match (event_type, in_body, without_use(info)) {
-            ("Query", false, "BEGIN") => self.current = Some((gtid.clone(), true)),
-            ("Query", true, "COMMIT") => self.found.empty = self.found.empty.union(&gtid),
-            ("Query", false, sql) if is_maintenance(sql) => {
-                self.found.maintenance = self.found.maintenance.union(&gtid);
-            }
-            ("Query", false, sql) if keyword(sql).is_none() => {
-                self.truncated.push(Truncated {
-                    gtid: gtid.clone(),
-                    file: file.to_owned(),
-                    at,
-                });
-            }
-            _ => self.changes += 1,
+
+        let sql = without_use(info);
+        let is_query = event_type == "Query";
+        let is_first_query = is_query && !has_begun;
+        if is_first_query && sql == "BEGIN" {
+            self.current = Some(Transaction {
+                gtid: gtid.clone(),
+                has_begun: true,
+            });
+        } else if is_query && has_begun && sql == "COMMIT" {
+            self.found.empty = self.found.empty.union(&gtid);
+        } else if is_first_query && is_maintenance(sql) {
+            self.found.maintenance = self.found.maintenance.union(&gtid);
+        } else if is_first_query && keyword(sql).is_none() {
+            self.truncated.push(Truncated {
+                gtid: gtid.clone(),
+                file: file.to_owned(),
+                at,
+            });
+        } else {
+            self.changes += 1;
         }
-        if self.current.is_none() {
+
+        let is_classified = self.current.is_none();
+        if is_classified {
             self.wanted = self.wanted.subtract(&gtid);
         }
         self.found.maintenance.contains(&gtid)
+    }
+
+    /// Returns the transaction that a GTID event starts, if it is wanted. `info` is the event's text, such as
+    /// `SET @@SESSION.GTID_NEXT= 'uuid:5'`.
+    fn wanted_transaction(&self, info: &str) -> Option<Transaction> {
+        let quoted = info.split('\'').nth(1)?;
+        let gtid = quoted.parse().ok()?;
+        if !self.wanted.contains(&gtid) {
+            return None;
+        }
+
+        Some(Transaction { gtid, has_begun: false })
     }
 }
 
@@ -207,8 +273,11 @@ fn without_use(info: &str) -> &str {
     let Some(mut rest) = info.strip_prefix("use ") else {
         return info;
     };
+
     // A doubled backtick in the name reads as two quoted parts.
-    while let Some((_, after)) = rest.strip_prefix('`').and_then(|quoted| quoted.split_once('`')) {
+    while let Some(quoted) = rest.strip_prefix('`')
+        && let Some((_, after)) = quoted.split_once('`')
+    {
         rest = after;
     }
     rest.strip_prefix("; ").unwrap_or(info)
@@ -217,27 +286,37 @@ fn without_use(info: &str) -> &str {
 /// Returns whether a logged statement is one of those that MySQL allows under `super_read_only` because they leave rows
 /// and definitions alone. `REPAIR TABLE` drops only rows that are unreadable already.
 ///
-/// MySQL logs a version comment that it skipped as a plain one, and turns a nested `/*` into `(*`. If a `/` follows, the
-/// comment now ends early, and a replica would run something else than this server did (seen on 9.7).
+/// MySQL logs a version comment that it skipped as a plain one, and turns a nested `/*` into `(*`. If a `/` follows,
+/// the comment now ends early, and a replica would run something else than this server did (seen on 9.7).
 pub(crate) fn is_maintenance(sql: &str) -> bool {
-    let is_known = |word: &[u8]| {
-        ["FLUSH", "ANALYZE", "OPTIMIZE", "REPAIR"]
-            .iter()
-            .any(|known| word.eq_ignore_ascii_case(known.as_bytes()))
-    };
-    keyword(sql).is_some_and(is_known) && !sql.contains("(*/")
+    const KEYWORDS: [&str; 4] = ["FLUSH", "ANALYZE", "OPTIMIZE", "REPAIR"];
+
+    let Some(word) = keyword(sql) else { return false };
+    let is_known = KEYWORDS.iter().any(|known| word.eq_ignore_ascii_case(known.as_bytes()));
+    let comment_ends_early = sql.contains("(*/");
+    is_known && !comment_ends_early
 }
 
-/// Returns the first word outside comments. MySQL has executed any `/*!` comment that is still in the log.
+/// Returns the first word outside comments, or `None` if the statement does not begin with a word. MySQL has executed
+/// any `/*!` comment that is still in the log, so its content counts.
 fn keyword(sql: &str) -> Option<&[u8]> {
-    // Some character sets have spaces beyond ASCII.
-    let mut tokens = Lexer::new(sql.as_bytes()).filter(|(_, text)| text[0].is_ascii_graphic());
-    let first =
-        tokens.find(|(token, _)| !matches!(token, Token::Blank | Token::ExecutableStart | Token::ExecutableEnd));
-    first.filter(|(token, _)| *token == Token::Word).map(|(_, word)| word)
+    for (token, text) in Lexer::new(sql.as_bytes()) {
+        // Some character sets have spaces beyond ASCII.
+        if !text[0].is_ascii_graphic() {
+            continue;
+        }
+
+        match token {
+            Token::Blank | Token::ExecutableStart | Token::ExecutableEnd => {}
+            Token::Word => return Some(text),
+            _ => return None,
+        }
+    }
+    None
 }
 
-/// Executes `MysqlAction::ReconcileNoOps`. Repeating it is harmless.
+/// Executes `MysqlAction::ReconcileNoOps`: commits an empty transaction on the primary for each GTID of `set` that it
+/// lacks. It stops early after [`BATCH_TIME`], or if the primary becomes read-only. Repeating it is harmless.
 pub(super) async fn reconcile(
     control: &Control,
     address: &str,
@@ -247,27 +326,33 @@ pub(super) async fn reconcile(
     let mut primary = peer::connect(&control.at(address)?, server_uuid, BATCH_TIMEOUT).await?;
     let gtids = primary.gtids(STATEMENT_TIMEOUT).await.doing(READING_GTIDS)?;
     let missing = set.subtract(&gtids.executed);
-    if gtids.lacks(set) != missing {
+    let some_are_committing = gtids.lacks(set) != missing;
+    if some_are_committing {
         // An earlier commit still waits for its acknowledgement. Do not pile up sessions behind it.
         return Ok(ActionResult::NotYet { missing });
     }
+
     let mut markers = peer::connect(&control.at(address)?, server_uuid, BATCH_TIMEOUT).await?;
     let started = Instant::now();
     let commit = async {
-        for gtid in missing.each().take_while(|_| started.elapsed() < BATCH_TIME) {
+        for gtid in missing.each() {
+            if started.elapsed() >= BATCH_TIME {
+                break;
+            }
             // super_read_only does not refuse empty transactions, so check for a demotion here.
             if primary.state(STATEMENT_TIMEOUT).await?.read_only {
                 break;
             }
-            primary
-                .run(&format!("SET gtid_next = {}", literal(&gtid)), STATEMENT_TIMEOUT)
-                .await?;
+
+            let set_gtid = format!("SET gtid_next = {}", literal(&gtid));
+            primary.run(&set_gtid, STATEMENT_TIMEOUT).await?;
             primary.run("BEGIN", STATEMENT_TIMEOUT).await?;
             commit_with_markers(&mut primary, &mut markers, &control.settings.schema).await?;
             primary.run("SET gtid_next = AUTOMATIC", STATEMENT_TIMEOUT).await?;
         }
         Ok(ActionResult::Done)
     };
+
     within(BATCH_TIMEOUT, address, commit)
         .await
         .doing("committing empty transactions on the primary")

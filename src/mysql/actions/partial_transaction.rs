@@ -11,9 +11,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::control::Control;
+use crate::mysql::connection::literal;
 use crate::mysql::connection::outcome::{ControlError, WithOperation};
 use crate::mysql::connection::queries::Queries;
-use crate::mysql::connection::{STATEMENT_TIMEOUT, literal};
 
 /// How long one call waits for the rollback, whose duration grows with the transaction.
 const WAIT: Duration = Duration::from_secs(1);
@@ -26,12 +26,12 @@ const POLL: Duration = Duration::from_millis(5);
 pub(crate) async fn roll_back(control: &mut Control) -> Result<bool, ControlError> {
     let deadline = Instant::now() + WAIT;
     let mut killed = false;
-    while let Some(status) = control
-        .replica_status()
-        .await?
-        .filter(|status| status.is_on("Replica_SQL_Running"))
+
+    while let Some(status) = control.replica_status().await?
+        && status.is_on("Replica_SQL_Running")
     {
         if !killed {
+            let applier_state = status.text_or_empty("Replica_SQL_Running_State");
             let threads = threads_in_transaction(control, &status.text_or_empty("Channel_Name")).await?;
             if !threads.is_empty() {
                 tracing::info!(
@@ -40,13 +40,12 @@ pub(crate) async fn roll_back(control: &mut Control) -> Result<bool, ControlErro
                 );
                 control.conn.kill(threads).await.doing("stopping the applier")?;
                 killed = true;
-            } else if status
-                .text_or_empty("Replica_SQL_Running_State")
-                .contains("has read all relay log")
-            {
-                break;
+            } else if applier_state.contains("has read all relay log") {
+                // The applier is idle, so there is nothing to roll back.
+                return Ok(true);
             }
         }
+
         if Instant::now() >= deadline {
             return Ok(false);
         }
@@ -69,11 +68,8 @@ async fn threads_in_transaction(control: &mut Control, channel: &str) -> Result<
         select("coordinator", "PROCESSING_TRANSACTION"),
     ]
     .join(" UNION ALL ");
-    let rows = control
-        .conn
-        .rows(&sql, STATEMENT_TIMEOUT)
-        .await
-        .doing("checking for a partly received transaction")?;
+
+    let rows = control.rows(&sql, "checking for a partly received transaction").await?;
     Ok(rows.iter().filter_map(|row| row.number("id")).collect())
 }
 

@@ -10,12 +10,17 @@ use mysql_ha_core::model::gtid::GtidSet;
 
 /// Returns whether the applier stopped because it cannot open or read the relay log.
 fn is_damaged(channel: &Channel) -> bool {
-    let names_log = ["binary log", "relay log", "log file"]
+    if channel.sql_running || !RELAY_LOG_ERRORS.contains(&channel.sql_errno) {
+        return false;
+    }
+    if channel.sql_errno != FATAL_ERROR {
+        return true;
+    }
+
+    // The generic fatal error counts only if its text mentions a log.
+    ["binary log", "relay log", "log file"]
         .iter()
-        .any(|text| channel.sql_error.contains(text));
-    !channel.sql_running
-        && RELAY_LOG_ERRORS.contains(&channel.sql_errno)
-        && (channel.sql_errno != FATAL_ERROR || names_log)
+        .any(|text| channel.sql_error.contains(text))
 }
 
 /// Discards damaged relay logs, provided that the primary at `address` has everything this server received.
@@ -28,19 +33,18 @@ pub(super) async fn reset_if_damaged(
     let Some(channel) = control.channel().await?.filter(is_damaged) else {
         return Ok(GtidSet::new());
     };
+
     let mut primary = control.connect_to(address, server_uuid).await?;
     let unapplied = control.stop_io().await?.unapplied();
-    let missing = primary
-        .gtids(STATEMENT_TIMEOUT)
-        .await
-        .doing(READING_GTIDS)?
-        .lacks(&unapplied);
+    let primary_gtids = primary.gtids(STATEMENT_TIMEOUT).await.doing(READING_GTIDS)?;
+    let missing = primary_gtids.lacks(&unapplied);
     if !missing.is_empty() {
         return Err(ControlError::Unapplied {
             what: "discard relay logs that the primary cannot replace",
             missing,
         });
     }
+
     reset(control).await?;
     tracing::warn!(
         event = "relay_log_reset",
@@ -53,14 +57,13 @@ pub(super) async fn reset_if_damaged(
 
 /// Discards the relay logs and the applier's positions, and keeps the channel's options. Both threads must be stopped.
 pub(super) async fn reset(control: &mut Control) -> Result<(), ControlError> {
-    let delay = control
-        .channel()
-        .await?
-        .map(|channel| channel.delay)
-        .unwrap_or_default();
+    let channel = control.channel().await?;
+    let delay = channel.map(|channel| channel.delay).unwrap_or_default();
+
     control
         .run_on_channel("RESET REPLICA", "discarding the relay logs")
         .await?;
+
     // The delay is the only option that RESET REPLICA clears.
     if !delay.is_zero() {
         let sql = format!("CHANGE REPLICATION SOURCE TO SOURCE_DELAY={}", delay.as_secs());

@@ -39,13 +39,14 @@ pub(super) struct Inspection {
     /// The connected sessions that could commit.
     pub(super) writers: Vec<u64>,
     /// The connected sessions that are held up by the read-only statement, or by semi-sync.
-    pub(super) held: Vec<u64>,
+    pub(super) blocked: Vec<u64>,
     /// What blocks read-only, for the log.
     pub(super) blockers: String,
 }
 
 impl Inspection {
-    /// Returns `None` if no read-only statement is pending. The sessions in `killed` are known to be disconnected.
+    /// Lists and classifies the sessions, except those in `killed`, which are known to be disconnected. Returns `None`
+    /// if no read-only statement is pending.
     pub(super) async fn read(
         conn: &mut LazyConnection,
         killed: &BTreeSet<u64>,
@@ -53,44 +54,43 @@ impl Inspection {
     ) -> Result<Option<Self>, MysqlError> {
         let is_offline = conn.is_on("offline_mode", limit).await?;
         let mut sessions = blockers::active_sessions(conn, limit).await?;
-        let Some(barrier) = sessions.iter().find(|session| is_barrier(session)) else {
+        let Some(read_only_session) = sessions.iter().find(|session| is_pending_read_only(session)) else {
             return Ok(None);
         };
 
-        // If the barrier's own lock is not listed, the instrument is off, and any session may be writing.
-        let lists_locks = barrier.may_write;
+        // If that statement's own lock is not listed, the instrument is off, and any session may be writing.
+        let lists_locks = read_only_session.may_write;
         if !lists_locks {
             sessions = blockers::sessions(conn, limit).await?;
         }
 
-        // A second KILL is cheap, unless `offline_mode` delays it.
-        let rows = if is_offline {
-            conn.rows(DISCONNECTED, limit).await?
-        } else {
-            Vec::new()
-        };
-        let disconnected: BTreeSet<u64> = rows.iter().filter_map(|row| row.number("id")).collect();
+        // Killing a disconnected session again is cheap, unless `offline_mode` delays the KILL.
+        let mut disconnected = BTreeSet::new();
+        if is_offline {
+            let rows = conn.rows(DISCONNECTED, limit).await?;
+            disconnected.extend(rows.iter().filter_map(|row| row.number("id")));
+        }
 
         let commits_need_acks = sessions.iter().any(Session::is_committing) && never_falls_back(conn, limit).await?;
 
-        let blockers = blockers::describe(&sessions);
         let mut inspection = Self {
             is_offline,
             writers: Vec::new(),
-            held: Vec::new(),
-            blockers,
+            blocked: Vec::new(),
+            blockers: blockers::describe(&sessions),
         };
         for session in &sessions {
             if is_spared(session) || killed.contains(&session.id) || disconnected.contains(&session.id) {
                 continue;
             }
 
+            let may_hold_unlisted_lock = !lists_locks && session.user != conn.target().user();
             if commits_need_acks && session.is_committing() {
-                inspection.held.push(session.id);
-            } else if session.holds_write_lock || (!lists_locks && session.user != conn.target().user()) {
+                inspection.blocked.push(session.id);
+            } else if session.holds_write_lock || may_hold_unlisted_lock {
                 inspection.writers.push(session.id);
             } else if session.may_write {
-                inspection.held.push(session.id);
+                inspection.blocked.push(session.id);
             }
         }
         Ok(Some(inspection))
@@ -109,22 +109,23 @@ async fn never_falls_back(conn: &mut LazyConnection, limit: Duration) -> Result<
 
         match conn.row(&sql, limit).await {
             Err(error) if error.code() == Some(code::UNKNOWN_VARIABLE) => {}
-            row => return Ok(row?.is_on("waits")),
+            Err(error) => return Err(error),
+            Ok(row) => return Ok(row.is_on("waits")),
         }
     }
     Ok(false)
 }
 
-fn is_barrier(session: &Session) -> bool {
+fn is_pending_read_only(session: &Session) -> bool {
     session.agent_statement == READ_ONLY && session.waits_for_read_lock()
 }
 
+/// Returns whether containment leaves a session connected: a system thread, or the agent's heartbeat or `SET GLOBAL`.
 /// A killed heartbeat would keep its row lock, and hide that it awaits an acknowledgement.
 fn is_spared(session: &Session) -> bool {
-    session.is_system
-        || ["REPLACE INTO `", "SET GLOBAL "]
-            .iter()
-            .any(|own| session.agent_statement.starts_with(own))
+    let writes_heartbeat = session.agent_statement.starts_with("REPLACE INTO `");
+    let sets_variable = session.agent_statement.starts_with("SET GLOBAL ");
+    session.is_system || writes_heartbeat || sets_variable
 }
 
 /// Kills the sessions, and returns them.
@@ -134,7 +135,7 @@ pub(super) async fn disconnect(conn: &mut LazyConnection, sessions: Vec<u64>) ->
     for ids in sessions.chunks(KILLS_PER_REQUEST) {
         let statements: Vec<String> = ids.iter().map(|id| format!("KILL {id}")).collect();
         match conn.run(&statements.join("; "), STATEMENT_TIMEOUT).await {
-            // An error skips the rest of the request.
+            // An error skips the rest of the request, so kill these sessions one at a time.
             Err(error) if error.is_missing_session() => conn.kill(ids.to_vec()).await?,
             result => result?,
         }
@@ -144,10 +145,11 @@ pub(super) async fn disconnect(conn: &mut LazyConnection, sessions: Vec<u64>) ->
 
 /// Sets `offline_mode`, unless the other fence has. It refuses logins at once, and returns when all clients are gone.
 pub(super) async fn go_offline(conn: &mut LazyConnection) -> Result<(), MysqlError> {
-    // The invalid value 2 has no effect.
+    const TIMEOUT: Duration = Duration::from_secs(60);
+    // If the variable is already on, this assigns the invalid value 2, which fails without any effect.
     const SQL: &str = "SET GLOBAL offline_mode = IF(@@global.offline_mode, 2, 1)";
 
-    let result = conn.run(SQL, Duration::from_secs(60)).await;
+    let result = conn.run(SQL, TIMEOUT).await;
     result.or_empty_if(|error| error.code() == Some(code::WRONG_VALUE))
 }
 
@@ -156,11 +158,10 @@ pub(super) async fn go_offline(conn: &mut LazyConnection) -> Result<(), MysqlErr
 pub(crate) async fn cancel_read_only(conn: &mut LazyConnection, limit: Duration) -> Result<bool, MysqlError> {
     let mut pending = blockers::active_sessions(conn, limit).await?;
     pending.retain(|session| session.agent_statement == READ_ONLY);
+
     for session in &pending {
-        match conn.run(&format!("KILL QUERY {}", session.id), limit).await {
-            Err(error) if !error.is_missing_session() => return Err(error),
-            _ => {}
-        }
+        let cancelled = conn.run(&format!("KILL QUERY {}", session.id), limit).await;
+        cancelled.or_empty_if(MysqlError::is_missing_session)?;
     }
     Ok(!pending.is_empty())
 }

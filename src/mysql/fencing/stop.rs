@@ -19,17 +19,19 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
-
-use super::fence::{Fence, Fenced, Report, step_deadline};
+use super::attempt::Attempt;
+use super::fence::Fence;
+use super::report::{Fenced, Report};
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::replication::semisync::waiting_commits;
+use crate::os::mysqld::process::Mysqld;
 use mysql_ha_core::fencing::containment::IfBlocked;
-use mysql_ha_core::fencing::escalation::{FenceStep, escalation};
+use mysql_ha_core::fencing::escalation::FenceStep;
 use mysql_ha_core::model::message::Message;
 
 const LIST_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// Whether mysqld can be shut down safely.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Stop {
     /// No commit is waiting for an acknowledgement, so a clean shutdown is safe.
@@ -47,50 +49,48 @@ impl Fence {
     /// waiting commits if the server cannot tell.
     pub async fn before_stop(&mut self, budget: Duration, may_wait: bool) -> (Stop, Report) {
         let mysqld = self.mysqld.borrow().clone();
-        let mysqld = mysqld.as_deref();
-        let start = Instant::now();
-        let steps = escalation(budget, mysqld.is_some(), self.has_command());
+        let attempt = Attempt::start(budget, mysqld.as_deref(), IfBlocked::Kill, self.has_command());
         let mut report = Report::new();
+
         // Do not disconnect the clients of a server that is already read-only.
-        if !self
-            .read_state(step_deadline(&steps, FenceStep::ReadOnly))
-            .await
-            .is_ok_and(|state| state.fenced)
-        {
-            self.disable_writes(start, &steps, mysqld, IfBlocked::Kill, &|| true, &mut report)
-                .await;
+        let state = self.read_state(attempt.ends_after(FenceStep::ReadOnly)).await;
+        let is_read_only = state.is_ok_and(|state| state.fenced);
+        if !is_read_only {
+            let always_needed = || true;
+            self.disable_writes(&attempt, &always_needed, &mut report).await;
         }
-        let exited = || mysqld.is_some_and(|mysqld| mysqld.has_exited());
-        if exited() {
-            return (Stop::Gone, report);
+
+        let stop = self.kill_if_commits_wait(&attempt, may_wait, &mut report).await;
+        (stop, report)
+    }
+
+    /// Kills mysqld if commits wait for an acknowledgement. With `may_wait`, also kills it if it does not respond.
+    async fn kill_if_commits_wait(&mut self, attempt: &Attempt<'_>, may_wait: bool, report: &mut Report) -> Stop {
+        let has_exited = || attempt.mysqld.is_some_and(Mysqld::has_exited);
+        if has_exited() {
+            return Stop::Gone;
         }
+
         let why = match self.count_waiting_commits().await {
-            Ok(0) => return (Stop::Ready, report),
+            Ok(0) => return Stop::Ready,
             Ok(waiting) => format!("{waiting} commit(s) never received a semi-sync acknowledgement"),
-            Err(_) if exited() => return (Stop::Gone, report),
-            Err(MysqlError::NoProcessList { .. }) if !may_wait => return (Stop::Ready, report),
+            Err(_) if has_exited() => return Stop::Gone,
+            Err(MysqlError::NoProcessList { .. }) if !may_wait => return Stop::Ready,
             Err(MysqlError::Timeout { .. } | MysqlError::Lost { .. }) if may_wait => {
                 "mysqld did not respond and may have had unacknowledged commits".to_owned()
             }
-            Err(error) => {
-                return (
-                    Stop::NotSafe(error.message().context("cannot check for waiting commits")),
-                    report,
-                );
-            }
+            Err(error) => return Stop::NotSafe(error.message().context("cannot check for waiting commits")),
         };
-        let Some(mysqld) = mysqld else {
-            return (
-                Stop::NotSafe(
-                    Message::new(format!("{why}; the pid of mysqld is unknown")).with_hint("check mysql.socket"),
-                ),
-                report,
-            );
+
+        let Some(mysqld) = attempt.mysqld else {
+            let problem = Message::new(format!("{why}; the pid of mysqld is unknown")).with_hint("check mysql.socket");
+            return Stop::NotSafe(problem);
         };
-        report.fenced = self.kill_process(mysqld, start, &steps, &mut report).await;
+
+        report.fenced = self.kill_process(mysqld, attempt, report).await;
         match &report.fenced {
-            Fenced::Failed(failed) => (Stop::NotSafe(Message::new(why).and(failed.clone())), report),
-            _ => (Stop::Killed(why), report),
+            Fenced::Failed(failure) => Stop::NotSafe(Message::new(why).and(failure.clone())),
+            _ => Stop::Killed(why),
         }
     }
 

@@ -18,6 +18,7 @@ pub(crate) struct Channels {
     pub(crate) extra: Vec<String>,
 }
 
+/// Returns the channel's name from its `SHOW REPLICA STATUS` row. The default channel has an empty name.
 pub(crate) fn name(status: &Row) -> String {
     status.text_or_empty("Channel_Name")
 }
@@ -36,15 +37,17 @@ pub(crate) async fn classify(
     limit: Duration,
 ) -> Result<Channels, MysqlError> {
     status.retain(|row| !name(row).starts_with("group_replication_"));
-    let managed = find_managed(connection, &status, schema, limit)
-        .await?
-        .map(|index| status.remove(index));
+
+    let managed_index = find_managed(connection, &status, schema, limit).await?;
+    let managed = managed_index.map(|index| status.remove(index));
     Ok(Channels {
         managed,
         extra: status.iter().map(name).collect(),
     })
 }
 
+/// Returns the index of the managed channel in `status`, or `None` if all channels are the operator's.
+///
 /// Uses only the server's own state, so that all processes agree, also after a restart and without ZooKeeper.
 async fn find_managed(
     connection: &mut impl Queries,
@@ -52,13 +55,17 @@ async fn find_managed(
     schema: &str,
     limit: Duration,
 ) -> Result<Option<usize>, MysqlError> {
-    let default = status.iter().position(|row| name(row).is_empty());
-    let configured_by_agent = status
-        .iter()
-        .position(|row| row.number("Source_Retry_Count") == Some(RETRY_COUNT.into()));
-    if configured_by_agent.is_some() || status.iter().all(|row| name(row).is_empty()) {
-        return Ok(configured_by_agent.or(default));
+    let is_configured_by_agent = |row: &Row| row.number("Source_Retry_Count") == Some(RETRY_COUNT.into());
+    if let Some(index) = status.iter().position(is_configured_by_agent) {
+        return Ok(Some(index));
     }
+
+    let default_channel = status.iter().position(|row| name(row).is_empty());
+    let has_named_channels = status.iter().any(|row| !name(row).is_empty());
+    if !has_named_channels {
+        return Ok(default_channel);
+    }
+
     // Every current or former primary has a row in the heartbeat table.
     let sql = format!(
         "SELECT /*+ MAX_EXECUTION_TIME({}) */ server_uuid, server_uuid = @@server_uuid AS own FROM {}.heartbeat",
@@ -70,13 +77,21 @@ async fn find_managed(
         Err(MysqlError::Server { .. }) if status.len() == 1 => Vec::new(),
         other => other.or_empty_if(MysqlError::is_missing_table)?,
     };
-    let from_primary = |row: &Row| {
-        primaries
+
+    for (index, row) in status.iter().enumerate() {
+        let source_uuid = row.text("Source_UUID");
+        if primaries
             .iter()
-            .any(|primary| primary.text("server_uuid") == row.text("Source_UUID"))
-    };
-    // A primary's only channel may import data from outside the cluster.
+            .any(|primary| primary.text("server_uuid") == source_uuid)
+        {
+            return Ok(Some(index));
+        }
+    }
+
+    // A replica's only channel is the managed one. A primary's may import data from outside the cluster.
     let was_primary = primaries.iter().any(|primary| primary.is_on("own"));
-    let only = (status.len() == 1 && !was_primary).then_some(0);
-    Ok(status.iter().position(from_primary).or(default).or(only))
+    if status.len() == 1 && !was_primary {
+        return Ok(Some(0));
+    }
+    Ok(default_channel)
 }

@@ -74,6 +74,13 @@ const HOST_SPECIFIC: [&str; 3] = ["SOURCE_BIND", "NETWORK_NAMESPACE", "SOURCE_DE
 const TLS_FILES: &str = "SELECT @@global.ssl_ca AS SOURCE_SSL_CA, @@global.ssl_cert AS SOURCE_SSL_CERT, \
      @@global.ssl_key AS SOURCE_SSL_KEY";
 
+/// How well a channel is protected. A greater value is stricter, and checking the host name outranks having a CA.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Protection {
+    Unencrypted,
+    Encrypted { checks_host_name: bool, has_ca: bool },
+}
+
 /// A channel's name and options. The values are untrusted until [`ChannelOptions::clauses`] quotes them.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -88,6 +95,7 @@ impl ChannelOptions {
         let Some(name) = status.map(channel::name) else {
             return Ok(None);
         };
+
         // All columns, because they differ between versions.
         let sql = format!(
             "SELECT * FROM performance_schema.replication_connection_configuration \
@@ -97,16 +105,18 @@ impl ChannelOptions {
         let Some(row) = connection.query(&sql, STATEMENT_TIMEOUT).await?.pop() else {
             return Ok(None);
         };
-        let values = OPTIONS.iter().filter_map(|(option, column, _)| {
-            Some((
-                (*option).to_owned(),
-                row.text(column).filter(|value| !value.is_empty())?,
-            ))
-        });
-        Ok(Some(Self {
+
+        let mut options = Self {
             name,
-            values: values.collect(),
-        }))
+            values: BTreeMap::new(),
+        };
+        for (option, column, _) in OPTIONS {
+            let value = row.text_or_empty(column);
+            if !value.is_empty() {
+                options.set(option, &value);
+            }
+        }
+        Ok(Some(options))
     }
 
     pub(crate) fn get(&self, option: &str) -> Option<&str> {
@@ -121,44 +131,60 @@ impl ChannelOptions {
         self.get("SOURCE_SSL") == Some("YES")
     }
 
-    /// Orders channels: unencrypted, encrypted, CA checked, host name checked.
-    fn protection(&self) -> Option<(bool, bool)> {
-        let has_ca = self.get("SOURCE_SSL_CA").or(self.get("SOURCE_SSL_CAPATH")).is_some();
-        self.uses_tls()
-            .then_some((self.get("SOURCE_SSL_VERIFY_SERVER_CERT") == Some("YES"), has_ca))
+    /// Returns how strict the TLS options are.
+    fn protection(&self) -> Protection {
+        if !self.uses_tls() {
+            return Protection::Unencrypted;
+        }
+
+        Protection::Encrypted {
+            checks_host_name: self.get("SOURCE_SSL_VERIFY_SERVER_CERT") == Some("YES"),
+            has_ca: self.get("SOURCE_SSL_CA").is_some() || self.get("SOURCE_SSL_CAPATH").is_some(),
+        }
     }
 
     /// Takes the TLS options of `other` if they are stricter.
     fn upgrade_tls(&mut self, other: Self) {
-        if other.protection() > self.protection() {
-            let is_tls = |option: &str| option.starts_with("SOURCE_SSL") || option.starts_with("SOURCE_TLS");
-            self.values
-                .extend(other.values.into_iter().filter(|(option, _)| is_tls(option)));
+        if other.protection() <= self.protection() {
+            return;
+        }
+
+        for (option, value) in other.values {
+            if option.starts_with("SOURCE_SSL") || option.starts_with("SOURCE_TLS") {
+                self.values.insert(option, value);
+            }
         }
     }
 
     /// Returns `, OPTION=value` for each option.
     pub(crate) fn clauses(&self) -> String {
-        let clause = |(option, _, kind): &(&str, &str, Kind)| {
-            let value = self.get(option)?;
-            let sql = match kind {
-                Kind::Text => literal(value),
-                Kind::Flag if value == "YES" || value == "1" => "1".to_owned(),
-                // Only SOURCE_SSL is ever on by default (9.x), and 8.0.26 does not know GTID_ONLY.
-                Kind::Flag => (*option == "SOURCE_SSL").then(|| "0".to_owned())?,
-                Kind::Number => value.parse::<u32>().ok()?.to_string(),
-                Kind::Keyword => value
-                    .bytes()
-                    .all(|byte| byte.is_ascii_uppercase())
-                    .then(|| value.to_owned())?,
-                Kind::Account => {
-                    let (user, host) = parse_account(value)?;
-                    format!("{}@{}", literal(&user), literal(&host))
-                }
-            };
-            Some(format!(", {option}={sql}"))
-        };
-        OPTIONS.iter().filter_map(clause).collect()
+        let mut clauses = String::new();
+        for (option, _, kind) in OPTIONS {
+            if let Some(sql) = self.sql_value(option, kind) {
+                clauses.push_str(&format!(", {option}={sql}"));
+            }
+        }
+        clauses
+    }
+
+    /// Returns an option's value as safe SQL. `None` if it is unset, malformed, or a flag that can be left out.
+    fn sql_value(&self, option: &str, kind: Kind) -> Option<String> {
+        let value = self.get(option)?;
+
+        match kind {
+            Kind::Text => Some(literal(value)),
+            Kind::Flag if value == "YES" || value == "1" => Some("1".to_owned()),
+            // Only SOURCE_SSL is ever on by default (9.x), and 8.0.26 does not know GTID_ONLY.
+            Kind::Flag if option == "SOURCE_SSL" => Some("0".to_owned()),
+            Kind::Flag => None,
+            Kind::Number => value.parse::<u32>().ok().map(|number| number.to_string()),
+            Kind::Keyword if value.bytes().all(|byte| byte.is_ascii_uppercase()) => Some(value.to_owned()),
+            Kind::Keyword => None,
+            Kind::Account => {
+                let (user, host) = parse_account(value)?;
+                Some(format!("{}@{}", literal(&user), literal(&host)))
+            }
+        }
     }
 }
 
@@ -187,6 +213,7 @@ impl OptionStore {
         }
     }
 
+    /// Returns the saved options. `None` if there are none, or if the state file cannot be read.
     pub(crate) async fn load(&self) -> Option<ChannelOptions> {
         match &self.saved {
             Some(saved) => Some(saved.clone()),
@@ -205,7 +232,8 @@ impl OptionStore {
         self.access_file(StateFile::remove).await;
     }
 
-    /// A failing disk must not stop a role change, so errors are only logged.
+    /// Runs `access` on the state file. Returns `None` if no file is configured or the access fails. A failing disk
+    /// must not stop a role change, so errors are only logged.
     async fn access_file<T: Send + 'static>(
         &self,
         access: impl FnOnce(&StateFile<ChannelOptions>) -> Result<T, StoreError> + Send + 'static,
@@ -219,18 +247,17 @@ impl OptionStore {
         result.ok()
     }
 
+    /// Returns the addresses of all members, or none if the topology is unknown.
     fn member_addresses(&self) -> Vec<String> {
-        let cluster = self
-            .cluster
-            .as_ref()
-            .map(|cluster| cluster.borrow().clone())
-            .unwrap_or_default();
-        let members = cluster
-            .topology
-            .record()
-            .into_iter()
-            .flat_map(|topology| topology.members.values());
-        members.map(|member| member.address.clone()).collect()
+        let Some(cluster) = &self.cluster else {
+            return Vec::new();
+        };
+        let snapshot = cluster.borrow().clone();
+        let Some(topology) = snapshot.topology.record() else {
+            return Vec::new();
+        };
+
+        topology.members.values().map(|member| member.address.clone()).collect()
     }
 }
 
@@ -242,6 +269,7 @@ pub(crate) async fn for_new_channel(
     source: &str,
 ) -> Result<ChannelOptions, ControlError> {
     const DOING: &str = "reading the source's channel options";
+
     let local_files = conn
         .row(TLS_FILES, STATEMENT_TIMEOUT)
         .await
@@ -249,34 +277,28 @@ pub(crate) async fn for_new_channel(
     let mut connection = Connection::open(&conn.target().at(source)?, STATEMENT_TIMEOUT)
         .await
         .doing(DOING)?;
+
     // A new primary keeps its channel until a replica connects. So no commit waits while the others are asked.
     let inherited = match inherit(&mut connection, schema, &local_files).await.doing(DOING)? {
         Some(options) => Some(options),
         None => inherit_from_replicas(store, conn.target(), schema, source, &local_files).await,
     };
-    let options = match (store.load().await, inherited) {
-        (Some(mut saved), inherited) => {
-            saved.upgrade_tls(inherited.unwrap_or_default());
-            saved
-        }
-        (None, Some(inherited)) => inherited,
-        (None, None) => {
-            tracing::info!(
-                event = "channel_options",
-                "no reachable member has a channel; using default options"
-            );
-            let mut options = ChannelOptions::default();
-            options.set(
-                "SOURCE_SSL",
-                if offers_tls(&mut connection).await.doing(DOING)? {
-                    "YES"
-                } else {
-                    "NO"
-                },
-            );
-            options
-        }
-    };
+
+    if let Some(mut saved) = store.load().await {
+        saved.upgrade_tls(inherited.unwrap_or_default());
+        return Ok(saved);
+    }
+    if let Some(inherited) = inherited {
+        return Ok(inherited);
+    }
+
+    tracing::info!(
+        event = "channel_options",
+        "no reachable member has a channel; using default options"
+    );
+    let source_offers_tls = offers_tls(&mut connection).await.doing(DOING)?;
+    let mut options = ChannelOptions::default();
+    options.set("SOURCE_SSL", if source_offers_tls { "YES" } else { "NO" });
     Ok(options)
 }
 
@@ -290,23 +312,20 @@ async fn inherit_from_replicas(
 ) -> Option<ChannelOptions> {
     let mut addresses = store.member_addresses();
     addresses.retain(|address| address != source);
+
     let requests = addresses.into_iter().map(|address| {
         timeout(OPTIONAL_STEP_TIMEOUT, async move {
-            let mut connection = Connection::open(&target.at(&address).ok()?, STATEMENT_TIMEOUT)
-                .await
-                .ok()?;
-            inherit(&mut connection, schema, local_files).await.ok()?
+            let member = target.at(&address).ok()?;
+            let mut connection = Connection::open(&member, STATEMENT_TIMEOUT).await.ok()?;
+            inherit(&mut connection, schema, local_files).await.unwrap_or(None)
         })
     });
-    join_all(requests)
-        .await
-        .into_iter()
-        .flatten()
-        .flatten()
-        .max_by_key(ChannelOptions::protection)
+
+    let answers_in_time = join_all(requests).await.into_iter().filter_map(Result::ok);
+    answers_in_time.flatten().max_by_key(ChannelOptions::protection)
 }
 
-/// Reads another member's options and adapts them to this host.
+/// Reads another member's options and adapts them to this host. Returns `None` if the member has no managed channel.
 async fn inherit(
     member: &mut Connection,
     schema: &str,
@@ -319,12 +338,14 @@ async fn inherit(
     options
         .values
         .retain(|option, _| !HOST_SPECIFIC.contains(&option.as_str()));
+
+    // Where the member's channel uses that server's own TLS file, use this server's corresponding file.
     let member_files = member.row(TLS_FILES, STATEMENT_TIMEOUT).await?;
     for (option, value) in &mut options.values {
-        if member_files.text(option).as_ref() == Some(value)
-            && let Some(local) = local_files.text(option).filter(|local| !local.is_empty())
-        {
-            *value = local;
+        let is_member_file = member_files.text(option).as_ref() == Some(value);
+        let local_file = local_files.text_or_empty(option);
+        if is_member_file && !local_file.is_empty() {
+            *value = local_file;
         }
     }
     Ok(Some(options))
@@ -334,11 +355,8 @@ async fn inherit(
 pub(crate) async fn offers_tls(connection: &mut Connection) -> Result<bool, MysqlError> {
     let sql = "SELECT VALUE AS enabled FROM performance_schema.tls_channel_status \
                WHERE CHANNEL = 'mysql_main' AND PROPERTY = 'Enabled'";
-    Ok(connection
-        .rows(sql, STATEMENT_TIMEOUT)
-        .await?
-        .first()
-        .is_none_or(|row| row.is_on("enabled")))
+    let rows = connection.rows(sql, STATEMENT_TIMEOUT).await?;
+    Ok(rows.first().is_none_or(|row| row.is_on("enabled")))
 }
 
 #[cfg(test)]

@@ -33,10 +33,7 @@ async fn try_generations(
 ) -> Result<Option<Vec<Row>>, ControlError> {
     for generation in [SemiSync::New, SemiSync::Old] {
         match conn.rows(&statement(generation), STATEMENT_TIMEOUT).await {
-            Err(MysqlError::Server {
-                code: code::UNKNOWN_VARIABLE,
-                ..
-            }) => {}
+            Err(error) if error.code() == Some(code::UNKNOWN_VARIABLE) => {}
             result => return result.doing(doing).map(Some),
         }
     }
@@ -56,7 +53,8 @@ pub(crate) async fn is_enabled(conn: &mut LazyConnection, side: Side) -> Result<
 macro_rules! restarts_read_only {
     () => {
         "@@global.persisted_globals_load AND (SELECT COUNT(*) = 3 FROM performance_schema.persisted_variables \
-         WHERE VARIABLE_VALUE IN ('ON', '1') AND VARIABLE_NAME IN ('super_read_only', 'read_only', 'skip_replica_start')) \
+         WHERE VARIABLE_VALUE IN ('ON', '1') \
+         AND VARIABLE_NAME IN ('super_read_only', 'read_only', 'skip_replica_start')) \
          AND NOT EXISTS (SELECT 1 FROM performance_schema.variables_info WHERE VARIABLE_SOURCE = 'COMMAND_LINE' \
           AND (VARIABLE_NAME IN ('super_read_only', 'read_only') \
            OR (VARIABLE_NAME IN ('skip_replica_start', 'skip_slave_start') AND NOT @@global.skip_replica_start))) \
@@ -76,19 +74,21 @@ pub(crate) async fn await_acknowledgements(
 ) -> Result<ActionResult, ControlError> {
     if count == 0 {
         // The cluster is already recorded as degraded, so waiting commits may return.
-        return set_source_off(conn, "disabling semi-sync")
-            .await
-            .map(|()| ActionResult::Done);
+        set_source_off(conn, "disabling semi-sync").await?;
+        return Ok(ActionResult::Done);
     }
+
     match try_generations(conn, "enabling semi-sync", |generation| source_on(generation, count)).await? {
         Some(_) => Ok(ActionResult::Done),
         None => Err(ControlError::NotInForce(findings::semi_sync_missing())),
     }
 }
 
-/// With `IGNORE_ERROR`, a failure of the binary log stops logging, and commits then return without waiting.
+/// Returns the statement that enables source-side semi-sync. It also sets `binlog_error_action`: with `IGNORE_ERROR`, a
+/// failure of the binary log stops logging, and commits then return without waiting.
 fn source_on(generation: SemiSync, count: u32) -> String {
-    let (prefix, replica) = (generation.source(), generation.replica_term());
+    let prefix = generation.source();
+    let replica = generation.replica_term();
     format!(
         "SET GLOBAL {prefix}_timeout={INFINITE_TIMEOUT}, GLOBAL {prefix}_wait_no_{replica}=ON, \
          GLOBAL {prefix}_wait_for_{replica}_count={count}, GLOBAL {prefix}_wait_point=AFTER_SYNC, \
@@ -96,18 +96,17 @@ fn source_on(generation: SemiSync, count: u32) -> String {
     )
 }
 
-/// Does nothing if the plugin is not loaded.
+/// Disables source-side semi-sync, which releases any waiting commits. Does nothing if the plugin is not loaded.
 async fn set_source_off(conn: &mut LazyConnection, doing: &'static str) -> Result<(), ControlError> {
-    try_generations(conn, doing, |generation| {
-        format!("SET GLOBAL {}_enabled=OFF", generation.source())
-    })
-    .await
-    .map(drop)
+    let statement = |generation: SemiSync| format!("SET GLOBAL {}_enabled=OFF", generation.source());
+    try_generations(conn, doing, statement).await?;
+    Ok(())
 }
 
 /// Disables source-side semi-sync on a server that becomes a replica. Fails if a commit is waiting.
 pub(crate) async fn disable_source(conn: &mut LazyConnection) -> Result<(), ControlError> {
-    if !check_no_waiting_commits(conn).await? {
+    let source_is_enabled = check_no_waiting_commits(conn).await?;
+    if !source_is_enabled {
         return Ok(());
     }
     set_source_off(conn, "disabling source-side semi-sync on a replica").await
@@ -118,11 +117,11 @@ pub(crate) async fn check_no_waiting_commits(conn: &mut LazyConnection) -> Resul
     if is_enabled(conn, SemiSync::source).await? != Some(true) {
         return Ok(false);
     }
-    if waiting_commits(conn, STATEMENT_TIMEOUT)
+
+    let waiting = waiting_commits(conn, STATEMENT_TIMEOUT)
         .await
-        .doing("checking for waiting commits")?
-        > 0
-    {
+        .doing("checking for waiting commits")?;
+    if waiting > 0 {
         return Err(ControlError::NotInForce(
             Message::new("commits are waiting for a semi-sync acknowledgement that cannot arrive")
                 .with_hint("kill -9 mysqld and restart it (a clean shutdown would report them as committed)"),
@@ -143,30 +142,28 @@ pub(crate) async fn waiting_commits(conn: &mut LazyConnection, limit: Duration) 
     if waiting == 0 || !is_read_only {
         return Ok(waiting);
     }
+
     let clients = sessions
         .iter()
         .filter(|session| session.is_committing() && !session.is_system);
-    conn.kill(clients.map(|session| session.id).collect()).await.map(|()| 0)
+    conn.kill(clients.map(|session| session.id).collect()).await?;
+    Ok(0)
 }
 
 /// Sets replica-side semi-sync for the next start of the IO thread. Does nothing without the plugin, which is only
 /// loaded once the server replicates (`actions::plugins::load`).
 pub(crate) async fn set_replica(conn: &mut LazyConnection, on: bool) -> Result<(), ControlError> {
     let value = if on { "ON" } else { "OFF" };
-    let set = try_generations(conn, "configuring replica-side semi-sync", |generation| {
-        format!("SET GLOBAL {}_enabled={value}", generation.replica())
-    });
-    set.await.map(drop)
+    let statement = |generation: SemiSync| format!("SET GLOBAL {}_enabled={value}", generation.replica());
+    try_generations(conn, "configuring replica-side semi-sync", statement).await?;
+    Ok(())
 }
 
 /// Overrides my.cnf, so that a restarted replica cannot acknowledge before it is in the sync set.
 pub(crate) async fn persist_replica_off(conn: &mut LazyConnection) -> Result<(), ControlError> {
-    let doing = "persisting replica-side semi-sync as OFF";
-    try_generations(conn, doing, |generation| {
-        format!("SET PERSIST_ONLY {}_enabled=OFF", generation.replica())
-    })
-    .await
-    .map(drop)
+    let statement = |generation: SemiSync| format!("SET PERSIST_ONLY {}_enabled=OFF", generation.replica());
+    try_generations(conn, "persisting replica-side semi-sync as OFF", statement).await?;
+    Ok(())
 }
 
 #[cfg(test)]

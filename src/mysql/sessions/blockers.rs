@@ -47,9 +47,12 @@ pub const NO_ACKNOWLEDGEMENT: &str = "no replica acknowledges the commit (semi-s
 /// help (`docs/internals/hazards.md#16-stuck-commits`).
 const LOGINS_BLOCKED: &str = "a blocked account statement prevents all logins, including replicas";
 
+/// The beginning of the state of a session whose commit waits for semi-sync.
+const WAITING_FOR_ACK: &str = "Waiting for semi-sync ACK";
+
 /// Session states in which the agent's write can block on a healthy server, with their explanations.
 const BENIGN_STATES: [(&str, &str); 7] = [
-    ("Waiting for semi-sync ACK", NO_ACKNOWLEDGEMENT),
+    (WAITING_FOR_ACK, NO_ACKNOWLEDGEMENT),
     (
         "Waiting for global read lock",
         "a global read lock (FLUSH TABLES WITH READ LOCK, a backup)",
@@ -75,6 +78,7 @@ pub fn benign_explanation(state: &str) -> Option<&'static str> {
         .map(|(_, explanation)| *explanation)
 }
 
+/// Explains a commit that waits for semi-sync, and says if an account statement among `sessions` also blocks logins.
 pub fn describe_ack_wait(sessions: &[Session]) -> Message {
     let message = Message::new(NO_ACKNOWLEDGEMENT);
 
@@ -90,7 +94,7 @@ pub fn describe_ack_wait(sessions: &[Session]) -> Message {
 
 impl Session {
     pub fn waits_for_ack(&self) -> bool {
-        self.state.starts_with(BENIGN_STATES[0].0)
+        self.state.starts_with(WAITING_FOR_ACK)
     }
 
     /// Whether it waits for an acknowledgement, or is queued behind a commit that may.
@@ -114,6 +118,7 @@ impl Session {
         self.waits_for_open_table() || waits_for_metadata || waits_for_gtid
     }
 
+    /// Whether it waits for other sessions to close or unlock a table.
     pub(super) fn waits_for_open_table(&self) -> bool {
         matches!(
             self.state.as_str(),
@@ -150,7 +155,8 @@ impl Session {
 /// ("Replication Source Thread States" in the manual) are entered only after the privilege check.
 macro_rules! is_dump_thread {
     () => {
-        "(t.PROCESSLIST_STATE LIKE 'Sending binlog event to %' OR t.PROCESSLIST_STATE LIKE '% has sent all binlog to %' \
+        "(t.PROCESSLIST_STATE LIKE 'Sending binlog event to %' \
+         OR t.PROCESSLIST_STATE LIKE '% has sent all binlog to %' \
          OR t.PROCESSLIST_STATE LIKE 'Finished reading one binlog%')"
     };
 }
@@ -163,17 +169,14 @@ pub async fn sessions(conn: &mut LazyConnection, limit: Duration) -> Result<Vec<
 
 /// Like [`sessions`], without those that are idle and have not written. A pool can have thousands of them.
 pub(crate) async fn active_sessions(conn: &mut LazyConnection, limit: Duration) -> Result<Vec<Session>, MysqlError> {
-    list(
-        conn,
-        &format!("t.PROCESSLIST_COMMAND <> 'Sleep' OR {}", has_lock(WRITE_LOCK)),
-        limit,
-    )
-    .await
+    let is_active = format!("t.PROCESSLIST_COMMAND <> 'Sleep' OR {}", has_lock(WRITE_LOCK));
+    list(conn, &is_active, limit).await
 }
 
 /// SQL that tests whether the metadata lock `l` is one that a write needs.
 const WRITE_LOCK: &str = "(l.OBJECT_TYPE IN ('GLOBAL', 'COMMIT') \
-     OR (l.OBJECT_TYPE = 'TABLE' AND l.LOCK_TYPE NOT IN ('SHARED', 'SHARED_HIGH_PRIO', 'SHARED_READ', 'SHARED_READ_ONLY')))";
+     OR (l.OBJECT_TYPE = 'TABLE' \
+     AND l.LOCK_TYPE NOT IN ('SHARED', 'SHARED_HIGH_PRIO', 'SHARED_READ', 'SHARED_READ_ONLY')))";
 
 /// Returns SQL that tests whether the thread `t` has a metadata lock `l` which meets `condition`.
 fn has_lock(condition: &str) -> String {
@@ -203,19 +206,18 @@ async fn list(conn: &mut LazyConnection, condition: &str, limit: Duration) -> Re
          FROM performance_schema.processlist p USE INDEX () \
          JOIN performance_schema.threads t USE INDEX () ON t.PROCESSLIST_ID = p.ID WHERE {condition}"
     );
-    let (own, others): (Vec<Row>, Vec<Row>) = conn
-        .rows(&sql, limit)
-        .await?
-        .into_iter()
-        .partition(|row| row.is_on("own"));
-    // Mistaking this for an empty list could let unacknowledged commits return OK
+    let rows = conn.rows(&sql, limit).await?;
+
+    // Without our own session, the list is not working. Taking it as empty could let unacknowledged commits return OK
     // (`docs/internals/hazards.md#8-clean-shutdown`, `docs/internals/hazards.md#10-released-commits`).
-    if own.is_empty() {
+    if !rows.iter().any(|row| row.is_on("own")) {
         return Err(MysqlError::NoProcessList {
             at: conn.target().location().to_string(),
         });
     }
-    Ok(others.iter().map(|row| session(row, conn.target().user())).collect())
+
+    let others = rows.iter().filter(|row| !row.is_on("own"));
+    Ok(others.map(|row| parse_session(row, conn.target().user())).collect())
 }
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
@@ -228,13 +230,14 @@ pub async fn long_blockers(conn: &mut LazyConnection, limit: Duration) -> Result
     if first.is_empty() {
         return Ok(first);
     }
+
     tokio::time::sleep(SAMPLE_INTERVAL).await;
     let mut second = sessions(conn, limit).await?;
     second.retain(|session| session.is_long_blocker() && first.iter().any(|before| before.id == session.id));
     Ok(second)
 }
 
-fn session(row: &Row, agent_user: &str) -> Session {
+fn parse_session(row: &Row, agent_user: &str) -> Session {
     let user = row.text_or_empty("user");
     let statement = row.text_or_empty("statement");
     Session {
@@ -253,10 +256,13 @@ fn session(row: &Row, agent_user: &str) -> Session {
     }
 }
 
+/// Returns whether the statement's first keywords show that it changes a user, a role or their privileges.
 fn is_account_statement(statement: &str) -> bool {
     let words = keywords(statement.as_bytes()).unwrap_or_default();
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+
     matches!(
-        words.iter().map(String::as_str).collect::<Vec<_>>()[..],
+        words[..],
         ["CREATE" | "ALTER" | "DROP" | "RENAME", "USER" | "ROLE"]
             | ["GRANT" | "REVOKE", ..]
             | ["SET", "PASSWORD" | "DEFAULT"]
@@ -265,30 +271,32 @@ fn is_account_statement(statement: &str) -> bool {
 
 /// Describes up to three lock holders that are not waiting themselves. Empty if there are none.
 pub fn describe_holders(sessions: &[Session]) -> String {
-    let is_holder =
-        |session: &&Session| session.holds_lock && !session.is_system && !session.state.starts_with("Waiting for");
-    sessions
+    const MAX_LISTED: usize = 3;
+
+    let holders = sessions
         .iter()
-        .filter(is_holder)
-        .take(3)
-        .map(Session::describe)
-        .collect::<Vec<_>>()
-        .join("; ")
+        .filter(|session| session.holds_lock && !session.is_system && !session.state.starts_with("Waiting for"));
+    let descriptions: Vec<String> = holders.take(MAX_LISTED).map(Session::describe).collect();
+    descriptions.join("; ")
 }
 
 /// Describes the likely blockers for an error message.
 pub fn describe(sessions: &[Session]) -> String {
-    let waits: Vec<_> = sessions.iter().filter(|session| session.waits_for_ack()).collect();
-    if !waits.is_empty() {
-        return format!("{} commit(s) waiting for a semi-sync acknowledgement", waits.len());
+    const MAX_LISTED: usize = 5;
+
+    let waiting_commits = sessions.iter().filter(|session| session.waits_for_ack()).count();
+    if waiting_commits > 0 {
+        return format!("{waiting_commits} commit(s) waiting for a semi-sync acknowledgement");
     }
-    let busy = |session: &&Session| !session.is_system && (session.holds_lock || !session.is_idle());
-    let names: Vec<_> = sessions.iter().filter(busy).take(5).map(Session::describe).collect();
-    if names.is_empty() {
-        "no blocking session found".into()
-    } else {
-        names.join("; ")
+
+    let busy = sessions
+        .iter()
+        .filter(|session| !session.is_system && (session.holds_lock || !session.is_idle()));
+    let descriptions: Vec<String> = busy.take(MAX_LISTED).map(Session::describe).collect();
+    if descriptions.is_empty() {
+        return "no blocking session found".into();
     }
+    descriptions.join("; ")
 }
 
 #[cfg(test)]

@@ -57,44 +57,55 @@ impl From<ListError> for Message {
     }
 }
 
-/// See `MysqlAction::Drain`. `draining` is the last drain. If transactions cannot be listed, clients get [`NOTICE`] to
-/// finish.
+/// Executes `MysqlAction::Drain`: waits up to `limit` for open transactions to end and for routers to acknowledge.
+/// Returns `Draining` if the time runs out. If transactions cannot be listed, clients get [`NOTICE`] to finish.
+///
+/// `draining` keeps the progress between calls. A different `announced` starts a new drain.
 pub(crate) async fn wait(
     conn: &mut LazyConnection,
-    other: &mut LazyConnection,
+    second_conn: &mut LazyConnection,
     draining: &mut Option<Draining>,
     announced: Moment,
     limit: Duration,
 ) -> ActionResult {
-    let entered = Instant::now();
-    draining.take_if(|draining| draining.announced != announced);
-    let Draining { started, drain, .. } = draining.get_or_insert_with(|| Draining {
+    let called_at = Instant::now();
+    if draining.as_ref().is_some_and(|last| last.announced != announced) {
+        *draining = None;
+    }
+    let draining = draining.get_or_insert_with(|| Draining {
         announced,
-        started: entered,
+        started: called_at,
         drain: Drain::default(),
     });
+
     // Use both connections at once, because clients are already holding their work.
     let (rows, tracked) = tokio::join!(
         latest_transactions(conn, STATEMENT_TIMEOUT),
-        require_tracking(other, STATEMENT_TIMEOUT)
+        require_tracking(second_conn, STATEMENT_TIMEOUT)
     );
-    let (mut asked, mut sample) = (entered, tracked.and(rows.map_err(ListError::from)));
+    let mut sample = tracked.and(rows.map_err(ListError::from));
+    let mut sampled_at = called_at;
+
     loop {
+        let drain_time = sampled_at - draining.started;
         let is_drained = match &sample {
-            Ok(rows) => drain.observe(asked - *started, &transactions(rows)),
-            Err(_) => asked - *started >= NOTICE,
+            Ok(rows) => draining.drain.observe(drain_time, &transactions(rows)),
+            Err(_) => drain_time >= NOTICE,
         };
+
         // A quiet session does not prove that its router has seen the announcement.
-        if is_drained && !awaits_router(other).await.unwrap_or(false) {
+        if is_drained && !awaits_router(second_conn).await.unwrap_or(false) {
             if let Err(error) = sample {
                 tracing::warn!(event = "drain_untracked", %error, "cannot list open transactions; waited {NOTICE:?}");
             }
             return ActionResult::Done;
-        } else if entered.elapsed() >= limit {
+        }
+        if called_at.elapsed() >= limit {
             return ActionResult::Draining;
         }
+
         sleep(POLL_INTERVAL).await;
-        asked = Instant::now();
+        sampled_at = Instant::now();
         if sample.is_ok() {
             sample = latest_transactions(conn, STATEMENT_TIMEOUT)
                 .await
@@ -106,61 +117,64 @@ pub(crate) async fn wait(
 /// Counts the transactions that a drain would wait for now.
 pub(crate) async fn count_open(conn: &mut LazyConnection, limit: Duration) -> Result<usize, ListError> {
     require_tracking(conn, limit).await?;
-    Ok(transactions(&latest_transactions(conn, limit).await?)
-        .iter()
-        .filter(|transaction| transaction.open)
-        .count())
+
+    let latest = transactions(&latest_transactions(conn, limit).await?);
+    Ok(latest.iter().filter(|transaction| transaction.open).count())
 }
 
 /// Returns the ids of the sessions that a router with `keep_sessions` will move, by the router's name. Any client can
-/// claim that. It returns none on a writable server.
+/// claim to be a router. The result is empty on a writable server.
 pub(crate) async fn routed_sessions(conn: &mut LazyConnection) -> Result<BTreeMap<String, Vec<u64>>, MysqlError> {
     let sql = select_routed("PROCESSLIST_ID AS id, ATTR_VALUE AS router", "@@global.super_read_only");
+
     let mut sessions = BTreeMap::<_, Vec<_>>::new();
     for row in conn.rows(&sql, STATEMENT_TIMEOUT).await? {
-        sessions
-            .entry(row.text_or_empty("router").to_owned())
-            .or_default()
-            .extend(row.number("id"));
+        let ids = sessions.entry(row.text_or_empty("router")).or_default();
+        ids.extend(row.number("id"));
     }
     Ok(sessions)
 }
 
 /// Returns whether a router's write port has a session here, and has not acknowledged the drain.
 async fn awaits_router(conn: &mut LazyConnection) -> Result<bool, MysqlError> {
-    // Another value might not be a valid name for a lock.
+    // A router acknowledges by taking the lock of its name. Check the name's format, or it might be invalid for a lock.
     let is_free = format!("IF(router REGEXP '^{ROUTER_PREFIX}[0-9a-f]{{16}}$', IS_FREE_LOCK(router), FALSE)");
+
     // A session that streams the binary log cannot acknowledge, and writes nothing.
     let takes_commands = concat!(
         "PROCESSLIST_ID NOT IN (SELECT t.PROCESSLIST_ID FROM performance_schema.threads t WHERE ",
         is_dump_thread!(),
         ")"
     );
+
     let routers = select_routed("DISTINCT ATTR_VALUE AS router", takes_commands);
     let sql = format!("SELECT 1 FROM ({routers}) r WHERE {is_free}");
     Ok(!conn.rows(&sql, STATEMENT_TIMEOUT).await?.is_empty())
 }
 
+/// Returns a query for the sessions that have a router's connection attribute and meet the SQL `condition`.
 fn select_routed(columns: &str, condition: &str) -> String {
     let table = "performance_schema.session_connect_attrs";
     format!("SELECT {columns} FROM {table} WHERE ATTR_NAME = '{SESSION_ATTRIBUTE}' AND {condition}")
 }
 
+/// Fails unless `performance_schema` tracks transactions.
 async fn require_tracking(conn: &mut LazyConnection, limit: Duration) -> Result<(), ListError> {
-    conn.row(IS_TRACKED, limit)
-        .await?
-        .is_on("tracked")
-        .then_some(())
-        .ok_or(ListError::NotTracked)
+    let row = conn.row(IS_TRACKED, limit).await?;
+    if !row.is_on("tracked") {
+        return Err(ListError::NotTracked);
+    }
+    Ok(())
 }
 
 /// Lists the latest transaction of each client that is in one, or was active within a second or two.
 async fn latest_transactions(conn: &mut LazyConnection, limit: Duration) -> Result<Vec<Row>, MysqlError> {
-    // A prepared XA transaction stays ACTIVE here even after its commit (observed on 9.7). `super::xa` waits for those.
-    // `USE INDEX ()` forces a hash join, as in `super::blockers`.
+    // A prepared XA transaction stays ACTIVE here even after its commit (observed on 9.7). `super::xa` waits for
+    // those. `USE INDEX ()` forces a hash join, as in `super::blockers`.
     let sql = format!(
         "SELECT t.PROCESSLIST_ID AS session, x.EVENT_ID AS number, t.PROCESSLIST_TIME AS seconds, \
-         x.STATE = 'ACTIVE' AND x.AUTOCOMMIT = 'NO' AND (x.XID_GTRID IS NULL OR x.XA_STATE IN ('ACTIVE', 'IDLE')) AS open \
+         x.STATE = 'ACTIVE' \
+         AND x.AUTOCOMMIT = 'NO' AND (x.XID_GTRID IS NULL OR x.XA_STATE IN ('ACTIVE', 'IDLE')) AS open \
          FROM performance_schema.threads t USE INDEX () \
          JOIN performance_schema.events_transactions_current x USE INDEX () ON x.THREAD_ID = t.THREAD_ID \
          WHERE t.CONNECTION_TYPE IS NOT NULL AND t.PROCESSLIST_USER <> {} HAVING open OR seconds < 2",
@@ -169,6 +183,7 @@ async fn latest_transactions(conn: &mut LazyConnection, limit: Duration) -> Resu
     conn.rows(&sql, limit).await
 }
 
+/// Parses the rows of [`latest_transactions`].
 fn transactions(rows: &[Row]) -> BTreeSet<Transaction> {
     let transaction = |row: &Row| {
         Some(Transaction {

@@ -25,49 +25,58 @@ const QUERY: &str = concat!(
 
 /// Returns the dump threads, or none if the account may not see them (`check` reports the missing privilege).
 pub(crate) async fn read(connection: &mut Connection, limit: Duration) -> Result<Vec<DumpThread>, MysqlError> {
-    Ok(parse(
-        &connection.rows(QUERY, limit).await.or_empty_if(MysqlError::is_denied)?,
-    ))
+    let rows = connection.rows(QUERY, limit).await.or_empty_if(MysqlError::is_denied)?;
+    Ok(parse(&rows))
 }
 
+/// Parses the rows of [`QUERY`]. A replica is identified by its UUID, or else by `user@host`.
 fn parse(rows: &[Row]) -> Vec<DumpThread> {
-    let is_uuid = |text: &String| text.len() == 36 && text.chars().all(|c| c.is_ascii_hexdigit() || c == '-');
-    let mut without_uuid = BTreeMap::new();
-    let thread = |row: &Row| {
+    let mut threads = Vec::new();
+    let mut count_by_client = BTreeMap::new();
+
+    for row in rows {
         let client = format!("{}@{}", row.text_or_empty("user"), row.text_or_empty("host"));
         let semi_sync = row.is_on("semi_sync");
-        let replica = match row.text("uuid").filter(is_uuid) {
-            Some(uuid) => uuid.to_ascii_lowercase(),
+        let uuid = row.text_or_empty("uuid");
+
+        let replica = if looks_like_uuid(&uuid) {
+            uuid.to_ascii_lowercase()
+        } else if semi_sync {
             // Binlog servers and CDC tools may send no UUID. Numbering them per client is stable across reconnects.
-            None if semi_sync => {
-                let number = without_uuid.entry(client.clone()).or_insert(0_u32);
-                *number += 1;
-                format!("{client}#{number}")
-            }
-            None => client.clone(),
+            let number = count_by_client.entry(client.clone()).or_insert(0_u32);
+            *number += 1;
+            format!("{client}#{number}")
+        } else {
+            client.clone()
         };
-        DumpThread {
+
+        threads.push(DumpThread {
             connection: row.number("id").unwrap_or(0),
             replica,
             client,
             semi_sync,
-        }
-    };
-    rows.iter().map(thread).collect()
+        });
+    }
+    threads
 }
 
-/// See `MysqlAction::DisconnectReplicas`.
+fn looks_like_uuid(text: &str) -> bool {
+    const UUID_LENGTH: usize = 36;
+    text.len() == UUID_LENGTH && text.chars().all(|c| c.is_ascii_hexdigit() || c == '-')
+}
+
+/// Executes `MysqlAction::DisconnectReplicas`: kills the semi-sync dump threads of these replicas.
 pub(crate) async fn disconnect(
     conn: &mut LazyConnection,
     replicas: &BTreeSet<String>,
 ) -> Result<ActionResult, ControlError> {
-    let mut threads = parse(
-        &conn
-            .rows(QUERY, STATEMENT_TIMEOUT)
-            .await
-            .doing("listing dump threads")?,
-    );
+    let rows = conn
+        .rows(QUERY, STATEMENT_TIMEOUT)
+        .await
+        .doing("listing dump threads")?;
+    let mut threads = parse(&rows);
     threads.retain(|thread| thread.semi_sync && replicas.contains(&thread.replica));
+
     let ids = threads.iter().map(|thread| thread.connection).collect();
     conn.kill(ids).await.doing("disconnecting a semi-sync replica")?;
     Ok(ActionResult::Done)

@@ -10,14 +10,14 @@ const NEARLY_FULL: u64 = 10;
 const EXTRA_CONNECTIONS: u64 = 200;
 const PER_ACCOUNT: u64 = 32;
 
-/// Many accounts, or one with a limit of its own, can take them all. More are then added, up to this number.
+/// Many accounts, or one with a limit of its own, can take all extra connections. More are then added, up to this many.
 const MAX_EXTRA_CONNECTIONS: u64 = 1000;
 
 /// MySQL's largest `max_connections`.
 const MAX_CONNECTIONS: u64 = 100_000;
 
-/// How long they stay, in seconds. A replica tries to connect once a second.
-const SECONDS: u32 = 2;
+/// How long the limits stay raised. A replica tries to connect once a second.
+const RAISED_SECONDS: u32 = 2;
 
 /// A server's connections and their limits.
 #[derive(Debug, Clone, Copy)]
@@ -55,13 +55,15 @@ impl Connections {
         self.connected + NEARLY_FULL > self.max_connections
     }
 
-    /// Adds connections for two seconds, of which no account can take all. Returns when the limits are as before.
+    /// Raises `max_connections` for two seconds, and limits each account so that none can take all the new connections.
+    /// Returns once both limits are restored.
     ///
     /// The same request restores the limits, so the server does that even if the agent dies. A value that an operator
     /// sets meanwhile stays.
     pub(crate) async fn admit_replicas(&self, conn: &mut LazyConnection) -> Result<(), MysqlError> {
-        let extra = self.connected.saturating_sub(self.max_connections) + EXTRA_CONNECTIONS;
-        let total = (self.max_connections + extra.min(MAX_EXTRA_CONNECTIONS)).min(MAX_CONNECTIONS);
+        let above_limit = self.connected.saturating_sub(self.max_connections);
+        let extra = (above_limit + EXTRA_CONNECTIONS).min(MAX_EXTRA_CONNECTIONS);
+        let total = (self.max_connections + extra).min(MAX_CONNECTIONS);
         let per_account = match self.max_user_connections {
             0 => PER_ACCOUNT,
             configured => configured.min(PER_ACCOUNT),
@@ -82,11 +84,10 @@ impl Connections {
         };
 
         let raise = format!("SET GLOBAL max_user_connections = {per_account}, GLOBAL max_connections = {total}");
-        let result = conn
-            .run(&format!("{raise}; {}", restore_after(SECONDS)), STATEMENT_TIMEOUT)
-            .await;
+        let raise_then_restore = format!("{raise}; {}", restore_after(RAISED_SECONDS));
+        let result = conn.run(&raise_then_restore, STATEMENT_TIMEOUT).await;
 
-        // Somebody may have killed the statement.
+        // Restore the limits again, because somebody may have killed the statement.
         conn.run(&restore_after(0), STATEMENT_TIMEOUT).await?;
         result
     }

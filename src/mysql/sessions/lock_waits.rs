@@ -37,14 +37,21 @@ const LISTING_TIMEOUT: Duration = Duration::from_millis(200);
 /// The free connections that a new primary needs for its replicas, their agents and the first clients.
 const SPARE_CONNECTIONS: u64 = 5;
 
+/// A metadata lock that a thread holds, or waits for if it is `pending`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Lock {
     thread: u64,
-    /// Tells it from the same thread's later locks on this object.
+    /// The event id, which distinguishes this lock from the same thread's later locks on this object.
     event: u64,
     object: String,
     on_table: bool,
     pending: bool,
+}
+
+/// A wait for a row lock, with the ids of both threads.
+struct RowWait {
+    waiter: u64,
+    holder: u64,
 }
 
 async fn metadata_locks(conn: &mut LazyConnection, limit: Duration) -> Result<BTreeSet<Lock>, MysqlError> {
@@ -62,19 +69,22 @@ async fn metadata_locks(conn: &mut LazyConnection, limit: Duration) -> Result<BT
 struct Waits {
     sessions: Vec<Session>,
     locks: BTreeSet<Lock>,
-    /// The threads that wait for a row lock, each with a holder.
-    rows: Vec<(u64, u64)>,
+    rows: Vec<RowWait>,
 }
 
 impl Waits {
     async fn read(conn: &mut LazyConnection) -> Result<Self, MysqlError> {
         let sessions = blockers::sessions(conn, STATEMENT_TIMEOUT).await?;
         let locks = metadata_locks(conn, STATEMENT_TIMEOUT).await?;
-        let rows = conn.rows(ROW_WAITS, STATEMENT_TIMEOUT).await?;
-        let rows = rows
-            .iter()
-            .filter_map(|row| row.number("waiter").zip(row.number("holder")))
-            .collect();
+
+        let mut rows = Vec::new();
+        for row in conn.rows(ROW_WAITS, STATEMENT_TIMEOUT).await? {
+            if let Some(waiter) = row.number("waiter")
+                && let Some(holder) = row.number("holder")
+            {
+                rows.push(RowWait { waiter, holder });
+            }
+        }
         Ok(Self { sessions, locks, rows })
     }
 
@@ -84,56 +94,65 @@ impl Waits {
             .filter(|session| !session.is_system && !session.replicates)
     }
 
-    /// Returns the clients that hold something for which one of these sessions waits.
+    /// Returns the clients that hold a metadata lock or a row lock for which a session selected by `is_waiter` waits.
     fn holders(&self, is_waiter: impl Fn(&Session) -> bool) -> Vec<&Session> {
-        let waiters = self.sessions.iter().filter(|session| is_waiter(session));
-        let all: BTreeSet<u64> = waiters.clone().map(|session| session.thread).collect();
-        // These get the table's metadata lock, and then wait for those who have the table open.
-        let opening: BTreeSet<u64> = waiters
-            .filter(|session| session.waits_for_open_table())
-            .map(|session| session.thread)
-            .collect();
-        let is_wanted = |lock: &&Lock| match lock.pending {
-            true => all.contains(&lock.thread),
-            false => lock.on_table && opening.contains(&lock.thread),
-        };
-        let wanted: BTreeSet<&str> = self
-            .locks
-            .iter()
-            .filter(is_wanted)
-            .map(|lock| lock.object.as_str())
-            .collect();
-        let held = self
-            .locks
-            .iter()
-            .filter(|lock| !lock.pending && wanted.contains(lock.object.as_str()));
-        let rows = self
-            .rows
-            .iter()
-            .filter(|(waiter, _)| all.contains(waiter))
-            .map(|(_, holder)| *holder);
-        let holders: BTreeSet<u64> = held.map(|lock| lock.thread).chain(rows).collect();
+        let mut waiters = BTreeSet::new();
+        // These threads get the table's metadata lock, and then wait for the sessions that have the table open.
+        let mut table_openers = BTreeSet::new();
+        for session in self.sessions.iter().filter(|session| is_waiter(session)) {
+            waiters.insert(session.thread);
+            if session.waits_for_open_table() {
+                table_openers.insert(session.thread);
+            }
+        }
+
+        let mut awaited_objects = BTreeSet::new();
+        for lock in &self.locks {
+            let awaits_lock = lock.pending && waiters.contains(&lock.thread);
+            let awaits_table = !lock.pending && lock.on_table && table_openers.contains(&lock.thread);
+            if awaits_lock || awaits_table {
+                awaited_objects.insert(&lock.object);
+            }
+        }
+
+        let mut holders = BTreeSet::new();
+        for lock in &self.locks {
+            if !lock.pending && awaited_objects.contains(&lock.object) {
+                holders.insert(lock.thread);
+            }
+        }
+        for row_wait in &self.rows {
+            if waiters.contains(&row_wait.waiter) {
+                holders.insert(row_wait.holder);
+            }
+        }
+
         self.clients()
             .filter(|session| holders.contains(&session.thread))
             .collect()
     }
 
-    /// Like [`Self::holders`], but if a lock's holder cannot be found, it may be any client except the agent.
+    /// Returns the [`Self::holders`] that are not waiters themselves. If there are none although a waiter is blocked by
+    /// a lock, the holder is unknown, so returns every client except the agent.
     fn suspects(&self, is_waiter: impl Fn(&Session) -> bool, agent_user: &str) -> Vec<&Session> {
-        let mut suspects = self.holders(&is_waiter);
-        suspects.retain(|session| !is_waiter(session));
-        if suspects.is_empty()
-            && self
-                .sessions
-                .iter()
-                .any(|session| is_waiter(session) && session.waits_for_lock())
-        {
-            suspects.extend(self.clients().filter(|session| session.user != agent_user));
+        let mut holders = self.holders(&is_waiter);
+        holders.retain(|session| !is_waiter(session));
+        if !holders.is_empty() {
+            return holders;
         }
-        suspects
+
+        let is_blocked = self
+            .sessions
+            .iter()
+            .any(|session| is_waiter(session) && session.waits_for_lock());
+        if !is_blocked {
+            return Vec::new();
+        }
+        self.clients().filter(|session| session.user != agent_user).collect()
     }
 }
 
+/// Logs and kills the sessions. `blocked` names what they hold up, such as "the applier".
 async fn kill(conn: &mut LazyConnection, sessions: &[&Session], blocked: &str) -> Result<(), MysqlError> {
     for Session { id, user, .. } in sessions {
         tracing::warn!(
@@ -146,7 +165,8 @@ async fn kill(conn: &mut LazyConnection, sessions: &[&Session], blocked: &str) -
     conn.kill(sessions.iter().map(|session| session.id).collect()).await
 }
 
-/// Kills the clients that hold up these sessions. Returns whether there were any.
+/// Kills the clients that hold up the sessions selected by `is_waiter`, which the log calls `blocked`. Returns whether
+/// there were any.
 pub(crate) async fn unblock(
     conn: &mut LazyConnection,
     is_waiter: impl Fn(&Session) -> bool,
@@ -154,16 +174,21 @@ pub(crate) async fn unblock(
 ) -> Result<bool, MysqlError> {
     let waits = Waits::read(conn).await?;
     let suspects = waits.suspects(is_waiter, conn.target().user());
-    kill(conn, &suspects, blocked).await.map(|()| !suspects.is_empty())
+    kill(conn, &suspects, blocked).await?;
+    Ok(!suspects.is_empty())
 }
 
 /// Keeps killing the clients that hold up our session `id`, directly or through a replication thread. Never returns.
 pub(crate) async fn keep_unblocked<T>(target: Target, id: Option<u32>) -> T {
-    let (mut conn, started) = (LazyConnection::new(target), Instant::now());
+    let mut conn = LazyConnection::new(target);
+    let started = Instant::now();
+    let own_id = id.map(u64::from);
+
     loop {
         sleep(WATCH_INTERVAL).await;
+
         let is_stalled = started.elapsed() >= STALL_TIME;
-        let is_waiter = |session: &Session| Some(session.id) == id.map(u64::from) || (is_stalled && session.replicates);
+        let is_waiter = |session: &Session| Some(session.id) == own_id || (is_stalled && session.replicates);
         if let Err(error) = unblock(&mut conn, is_waiter, "the failover").await {
             tracing::debug!(%error, "cannot look for sessions that block the failover");
         }
@@ -171,31 +196,31 @@ pub(crate) async fn keep_unblocked<T>(target: Target, id: Option<u32>) -> T {
 }
 
 /// Returns the locks on a replica that is about to be promoted, for [`unblock_first_writes`].
-pub(crate) async fn of_readers(conn: &mut LazyConnection) -> BTreeSet<Lock> {
+pub(crate) async fn reader_locks(conn: &mut LazyConnection) -> BTreeSet<Lock> {
     metadata_locks(conn, LISTING_TIMEOUT).await.unwrap_or_default()
 }
 
 /// Closes the idle client connections of a full server, so that its replicas can log in. Sessions with one of `locks`
 /// are in a transaction or a backup, and stay.
-pub(crate) async fn make_room(
+pub(crate) async fn free_connections(
     conn: &mut LazyConnection,
     locks: &BTreeSet<Lock>,
     spare_users: &[String],
 ) -> Result<(), MysqlError> {
     const FREE: &str = "SELECT CAST(GREATEST(@@global.max_connections - VARIABLE_VALUE, 0) AS UNSIGNED) AS free \
          FROM performance_schema.global_status WHERE VARIABLE_NAME = 'Threads_connected'";
-    if conn
-        .row(FREE, LISTING_TIMEOUT)
-        .await?
-        .number("free")
-        .is_none_or(|free| free >= SPARE_CONNECTIONS)
-    {
+
+    let free = conn.row(FREE, LISTING_TIMEOUT).await?.number("free");
+    let is_full = free.is_some_and(|free| free < SPARE_CONNECTIONS);
+    if !is_full {
         return Ok(());
     }
+
     let holders: BTreeSet<u64> = locks.iter().map(|lock| lock.thread).collect();
     let mut sessions = blockers::sessions(conn, STATEMENT_TIMEOUT).await?;
     sessions.retain(|session| session.is_idle() && !session.is_system && !holders.contains(&session.thread));
     sessions.retain(|session| !is_exempt(session, conn.target().user(), spare_users));
+
     tracing::warn!(
         event = "make_room",
         count = sessions.len(),
@@ -206,29 +231,35 @@ pub(crate) async fn make_room(
 
 /// Kills the clients that hold up a statement on a new primary, if they have held a lock since before its promotion.
 /// Whoever holds a row lock or has a table open also has a metadata lock.
-pub(crate) async fn unblock_first_writes(target: Target, mut earlier: BTreeSet<Lock>) -> Result<(), MysqlError> {
-    let (mut conn, started) = (LazyConnection::new(target), Instant::now());
-    let mut blocking = BTreeSet::new();
-    while !earlier.is_empty() && started.elapsed() < FIRST_WRITES {
+pub(crate) async fn unblock_first_writes(target: Target, mut reader_locks: BTreeSet<Lock>) -> Result<(), MysqlError> {
+    let mut conn = LazyConnection::new(target);
+    let started = Instant::now();
+    let mut previous_blockers = BTreeSet::new();
+
+    while !reader_locks.is_empty() && started.elapsed() < FIRST_WRITES {
         sleep(POLL).await;
         let waits = Waits::read(&mut conn).await?;
-        earlier.retain(|lock| waits.locks.contains(lock));
-        let readers: BTreeSet<u64> = earlier.iter().map(|lock| lock.thread).collect();
-        // Account changes and DDL can wait for a backup to finish.
-        let can_wait = |session: &Session| {
-            session.agent_statement.starts_with("ALTER") || session.state == "Waiting for backup lock"
-        };
-        let mut holders = waits.holders(|session| !can_wait(session) && !readers.contains(&session.thread));
+        reader_locks.retain(|lock| waits.locks.contains(lock));
+        let readers: BTreeSet<u64> = reader_locks.iter().map(|lock| lock.thread).collect();
+
+        let mut holders = waits.holders(|waiter| !can_wait_for_backup(waiter) && !readers.contains(&waiter.thread));
         holders.retain(|session| readers.contains(&session.thread));
-        // Two samples, so that a brief wait costs nobody a connection.
-        let before = std::mem::replace(&mut blocking, holders.iter().map(|session| session.id).collect());
-        holders.retain(|session| before.contains(&session.id));
+        let current_blockers = holders.iter().map(|session| session.id).collect();
+
+        // A reader must block in two samples in a row, so that a brief wait costs nobody a connection.
+        holders.retain(|session| previous_blockers.contains(&session.id));
         kill(&mut conn, &holders, "writes on the new primary").await?;
+        previous_blockers = current_blockers;
     }
     Ok(())
 }
 
-/// Describes another session that holds a metadata lock which matches the SQL `condition`.
+/// Returns whether the session runs an account change or DDL, which can wait for a backup to finish.
+fn can_wait_for_backup(session: &Session) -> bool {
+    session.agent_statement.starts_with("ALTER") || session.state == "Waiting for backup lock"
+}
+
+/// Describes another session that holds a metadata lock which matches the SQL `condition`. `None` if there is none.
 pub(crate) async fn holder(
     conn: &mut Connection,
     condition: &str,
@@ -239,47 +270,49 @@ pub(crate) async fn holder(
          FROM performance_schema.metadata_locks JOIN performance_schema.threads ON THREAD_ID = OWNER_THREAD_ID \
          WHERE LOCK_STATUS = 'GRANTED' AND PROCESSLIST_ID <> CONNECTION_ID() AND ({condition}) LIMIT 1"
     );
-    Ok(conn.rows(&sql, limit).await?.first().map(|row| {
-        let lock = match row.text_or_empty("kind").as_str() {
-            "BACKUP LOCK" => "a backup lock (LOCK INSTANCE FOR BACKUP)",
-            "GLOBAL" => "a backup's global read lock (FLUSH TABLES WITH READ LOCK)",
-            _ => "a metadata lock",
-        };
-        format!(
-            "session {} of {}, which holds {lock}",
-            row.text_or_empty("id"),
-            row.text_or_empty("user")
-        )
-    }))
+    let rows = conn.rows(&sql, limit).await?;
+    let Some(row) = rows.first() else { return Ok(None) };
+
+    let lock = match row.text_or_empty("kind").as_str() {
+        "BACKUP LOCK" => "a backup lock (LOCK INSTANCE FOR BACKUP)",
+        "GLOBAL" => "a backup's global read lock (FLUSH TABLES WITH READ LOCK)",
+        _ => "a metadata lock",
+    };
+    let id = row.text_or_empty("id");
+    let user = row.text_or_empty("user");
+    Ok(Some(format!("session {id} of {user}, which holds {lock}")))
 }
 
-/// Describes a running backup. A dump from a snapshot holds no such lock, so it is known by the name that it gives
-/// itself. Any client can claim that name, so its account must also have stopped replication.
+/// Describes a running backup. `None` if there is none, or if the server rejects the queries.
 pub(crate) async fn backup(conn: &mut Connection, limit: Duration) -> Result<Option<String>, MysqlError> {
+    let mut found = holder(conn, BACKUP_LOCKS, limit).await;
+    if matches!(found, Ok(None)) {
+        found = backup_program(conn, limit).await;
+    }
+
+    // A missing privilege must not fail the probe.
+    if matches!(found, Err(MysqlError::Server { .. })) {
+        return Ok(None);
+    }
+    found
+}
+
+/// Describes a session of a backup tool, if any. A dump from a snapshot holds no backup lock, so it is recognized by
+/// its program name. Any client can claim that name, so its account must also have stopped replication.
+async fn backup_program(conn: &mut Connection, limit: Duration) -> Result<Option<String>, MysqlError> {
     const PROGRAMS: &str = "SELECT PROCESSLIST_ID AS id, ATTR_VALUE AS program \
          FROM performance_schema.session_connect_attrs JOIN performance_schema.threads USING (PROCESSLIST_ID) \
          WHERE ATTR_NAME = 'program_name' AND PROCESSLIST_USER IN (SELECT USER \
           FROM performance_schema.events_statements_summary_by_user_by_event_name WHERE COUNT_STAR > SUM_ERRORS \
           AND EVENT_NAME IN ('statement/sql/replica_stop', 'statement/sql/slave_stop')) \
          AND ATTR_VALUE IN ('mysqldump', 'mysqlpump', 'mydumper', 'xtrabackup', 'mysqlbackup') LIMIT 1";
-    let found = match holder(conn, BACKUP_LOCKS, limit).await {
-        Ok(None) => conn.rows(PROGRAMS, limit).await.map(|rows| {
-            rows.first().map(|row| {
-                format!(
-                    "session {}, which runs {}",
-                    row.text_or_empty("id"),
-                    row.text_or_empty("program")
-                )
-            })
-        }),
-        found => found,
-    };
-    // A missing privilege must not fail the probe.
-    if matches!(found, Err(MysqlError::Server { .. })) {
-        Ok(None)
-    } else {
-        found
-    }
+
+    let rows = conn.rows(PROGRAMS, limit).await?;
+    let Some(row) = rows.first() else { return Ok(None) };
+
+    let id = row.text_or_empty("id");
+    let program = row.text_or_empty("program");
+    Ok(Some(format!("session {id}, which runs {program}")))
 }
 
 #[cfg(test)]

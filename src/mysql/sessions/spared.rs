@@ -29,31 +29,48 @@ pub(crate) enum DisconnectPolicy {
 
 impl DisconnectPolicy {
     pub(crate) fn new(kill_connections: bool, spare_users: &[String]) -> Self {
-        match kill_connections {
-            false => Self::Nobody,
-            true if spare_users.is_empty() => Self::All,
-            true => Self::ExceptSpareUsers,
+        if !kill_connections {
+            Self::Nobody
+        } else if spare_users.is_empty() {
+            Self::All
+        } else {
+            Self::ExceptSpareUsers
         }
     }
 
-    /// Kills the selected clients of a read-only server by `end`. Returns whether `offline_mode` can be skipped.
-    pub(crate) async fn without_offline(self, conn: &mut LazyConnection, spare_users: &[String], end: Instant) -> bool {
-        let work = async {
-            if self == Self::All || xa::is_used(conn).await? {
-                return Ok(false);
-            }
-            if self == Self::ExceptSpareUsers {
-                let mut clients = blockers::sessions(conn, end.saturating_duration_since(Instant::now())).await?;
-                clients.retain(|session| !session.is_system && !is_exempt(session, conn.target().user(), spare_users));
-                conn.kill(clients.iter().map(|session| session.id).collect()).await?;
-            }
-            Ok::<bool, MysqlError>(true)
-        };
-        matches!(timeout_at(end, work).await, Ok(Ok(true)))
+    /// Kills the selected clients of a read-only server by `end`. Returns whether `offline_mode` can be skipped, which
+    /// is not the case after an error or a timeout.
+    pub(crate) async fn try_without_offline_mode(
+        self,
+        conn: &mut LazyConnection,
+        spare_users: &[String],
+        end: Instant,
+    ) -> bool {
+        let result = timeout_at(end, self.kill_individually(conn, spare_users, end)).await;
+        matches!(result, Ok(Ok(true)))
+    }
+
+    /// Kills the selected clients. Returns false, without killing any, if the policy or XA requires `offline_mode`.
+    async fn kill_individually(
+        self,
+        conn: &mut LazyConnection,
+        spare_users: &[String],
+        end: Instant,
+    ) -> Result<bool, MysqlError> {
+        if self == Self::All || xa::is_used(conn).await? {
+            return Ok(false);
+        }
+
+        if self == Self::ExceptSpareUsers {
+            let mut clients = blockers::sessions(conn, end.saturating_duration_since(Instant::now())).await?;
+            clients.retain(|session| !session.is_system && !is_exempt(session, conn.target().user(), spare_users));
+            conn.kill(clients.iter().map(|session| session.id).collect()).await?;
+        }
+        Ok(true)
     }
 }
 
 /// Returns whether the session belongs to the agent or a user in `spare_users`.
-pub(crate) fn is_exempt(session: &Session, user: &str, spare_users: &[String]) -> bool {
-    session.user == user || spare_users.contains(&session.user)
+pub(crate) fn is_exempt(session: &Session, agent_user: &str, spare_users: &[String]) -> bool {
+    session.user == agent_user || spare_users.contains(&session.user)
 }

@@ -30,6 +30,7 @@ pub(crate) async fn read_counter(conn: &mut Connection, limit: Duration) -> Resu
          AND LOWER(DIGEST_TEXT) LIKE '%`sql_log_bin` =%', LAST_SEEN, NULL)) AS DATETIME(6)) AS at, \
          COUNT(*) = COUNT(DIGEST) AND MAX(LAST_SEEN) > NOW() - INTERVAL 1 MINUTE AS is_reliable \
          FROM performance_schema.events_statements_summary_by_digest";
+
     let row = conn.row(SQL, limit).await?;
     Ok(Counter {
         last_set: time(&row),
@@ -42,8 +43,8 @@ pub(crate) async fn session_ids(conn: &mut Connection, limit: Duration) -> Resul
     Ok(sessions(conn, &[], MAX_SESSIONS, limit).await?.into_keys().collect())
 }
 
-/// Like [`session_ids`], with the second in which each was last active. It looks at `count` sessions: the `known` ones,
-/// and then those that were active last.
+/// Returns the clients' sessions on a writable server that have `sql_log_bin` off, each with the second in which it was
+/// last active. Examines only `count` sessions: first the `known` ones, and then the most recently active.
 pub(crate) async fn sessions(
     conn: &mut Connection,
     known: &[u64],
@@ -63,11 +64,23 @@ pub(crate) async fn sessions(
             OR VARIABLE_NAME = 'wait_timeout' AND VARIABLE_VALUE <> '{WAIT_TIMEOUT}')) = 2"
     );
     let rows = conn.rows(&sql, limit).await.or_empty_if(MysqlError::is_denied)?;
-    Ok(rows.iter().filter_map(|row| row.number("id").zip(time(row))).collect())
+
+    let mut last_active = BTreeMap::new();
+    for row in &rows {
+        if let Some(id) = row.number("id")
+            && let Some(at) = time(row)
+        {
+            last_active.insert(id, at);
+        }
+    }
+    Ok(last_active)
 }
 
-/// Reads the column `at`. Our sessions use UTC.
+/// Reads the column `at`, truncated to milliseconds. Our sessions use UTC. `None` if it is NULL or too short.
 fn time(row: &Row) -> Option<Wall> {
+    const LENGTH_WITH_MILLIS: usize = "2026-11-30T10:00:00.123".len();
+
     let text = row.text("at")?.replace(' ', "T");
-    Some(Wall(format!("{}Z", text.get(.."2026-11-30T10:00:00.123".len())?)))
+    let truncated = text.get(..LENGTH_WITH_MILLIS)?;
+    Some(Wall(format!("{truncated}Z")))
 }

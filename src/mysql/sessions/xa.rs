@@ -39,13 +39,12 @@ pub(crate) async fn is_used(conn: &mut LazyConnection) -> Result<bool, MysqlErro
 
 /// Counts prepared transactions that are old enough to look abandoned.
 pub(crate) async fn count_abandoned(conn: &mut LazyConnection) -> Result<u64, MysqlError> {
-    count(
-        conn,
-        &format!("{DETACHED} AND trx_started < CONVERT_TZ(UTC_TIMESTAMP(), '+00:00', 'SYSTEM') - INTERVAL 2 SECOND"),
-    )
-    .await
+    let is_abandoned =
+        format!("{DETACHED} AND trx_started < CONVERT_TZ(UTC_TIMESTAMP(), '+00:00', 'SYSTEM') - INTERVAL 2 SECOND");
+    count(conn, &is_abandoned).await
 }
 
+/// Counts the InnoDB transactions that meet the SQL `condition`.
 async fn count(conn: &mut LazyConnection, condition: &str) -> Result<u64, MysqlError> {
     let sql = format!("SELECT COUNT(*) AS open FROM information_schema.INNODB_TRX WHERE {condition}");
     Ok(conn.row(&sql, STATEMENT_TIMEOUT).await?.number("open").unwrap_or(0))
@@ -58,6 +57,9 @@ pub(crate) async fn drain(conn: &mut LazyConnection, limit: Duration) -> Result<
     drained
 }
 
+/// Returns whether all write transactions end within `limit`. Kills their sessions after half of that time. Starts a
+/// transaction on `conn`, which the caller must end.
+///
 /// `INNODB_TRX` stays cached while any client reads it at least every 100 ms. A result therefore counts only if it
 /// includes our own transaction, which starts after read-only.
 async fn await_drained(conn: &mut LazyConnection, limit: Duration) -> Result<bool, MysqlError> {
@@ -65,21 +67,24 @@ async fn await_drained(conn: &mut LazyConnection, limit: Duration) -> Result<boo
     conn.run("START TRANSACTION WITH CONSISTENT SNAPSHOT", STATEMENT_TIMEOUT)
         .await?;
     let sql = format!(
-        "SELECT trx_mysql_thread_id AS id, trx_mysql_thread_id = CONNECTION_ID() AS own FROM information_schema.INNODB_TRX \
+        "SELECT trx_mysql_thread_id AS id, trx_mysql_thread_id = CONNECTION_ID() AS own \
+         FROM information_schema.INNODB_TRX \
          WHERE trx_rows_modified > 0 OR trx_mysql_thread_id = CONNECTION_ID() OR ({DETACHED})"
     );
+
     let mut killed = false;
     loop {
-        let (own, open): (Vec<_>, Vec<_>) = conn
-            .rows(&sql, STATEMENT_TIMEOUT)
-            .await?
-            .into_iter()
-            .partition(|row| row.is_on("own"));
-        let drained = !own.is_empty() && open.is_empty();
+        let mut open = conn.rows(&sql, STATEMENT_TIMEOUT).await?;
+        let is_fresh = open.iter().any(|row| row.is_on("own"));
+        open.retain(|row| !row.is_on("own"));
+
+        let drained = is_fresh && open.is_empty();
         if drained || started.elapsed() >= limit {
             return Ok(drained);
         }
+
         if !killed && started.elapsed() >= limit / 2 {
+            // A detached transaction has id 0, and no session to kill.
             let ids = open.iter().filter_map(|row| row.number("id"));
             conn.kill(ids.filter(|id| *id != 0).collect()).await?;
             killed = true;

@@ -1,4 +1,4 @@
-//! Simulates the fencing escalation of `src/mysql/fencing/fence.rs` and the agent's fencing task.
+//! Simulates the fencing escalation of `src/mysql/fencing/escalate.rs` and the agent's fencing task.
 
 use mysql_ha_core::fencing::containment::IfBlocked;
 use mysql_ha_core::model::reason::Reason;
