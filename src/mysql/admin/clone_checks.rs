@@ -1,14 +1,14 @@
 //! Examines the donor and the recipient of a clone, for [`gate`]. It only reads.
 //!
-//! MySQL checks versions, plugins and concurrent clones itself, before it drops anything. This covers what it would find
-//! out too late, or never.
+//! MySQL checks versions, plugins and concurrent clones itself, before it drops anything. This covers what it would
+//! find out too late, or never.
 
 use std::path::Path;
 
 use super::tables::{self, Contents, LIST_TIMEOUT, Storage, StoredTable};
 use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::queries::Queries;
-use crate::mysql::connection::{BadAddress, Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal};
+use crate::mysql::connection::{BadAddress, Connection, LazyConnection, STATEMENT_TIMEOUT, Target, literal};
 use crate::mysql::sessions::{unlogged, xa};
 use crate::os::mysqld::datadir;
 use mysql_ha_core::model::message::Message;
@@ -52,7 +52,8 @@ impl From<GateError> for Message {
     }
 }
 
-/// Examines the servers and asks the gate. `heartbeat` is `heartbeat.schema`.
+/// Examines both servers, and lets [`gate::check`] decide whether the clone may start. `heartbeat` is
+/// `heartbeat.schema`.
 pub(crate) async fn check(
     plan: &ClonePlan,
     recipient: &Target,
@@ -60,11 +61,12 @@ pub(crate) async fn check(
     heartbeat: &str,
 ) -> Result<Cleared, GateError> {
     let mut examiner = Examiner::connect(plan, recipient, donor).await?;
-    examiner.donor_sessions().await?;
-    examiner.donor_tables().await?;
-    examiner.recipient_can_drop().await?;
-    examiner.recipient_tables(plan, heartbeat).await?;
-    examiner.disk_space().await?;
+    examiner.check_donor_sessions().await?;
+    examiner.check_donor_tables().await?;
+    examiner.check_recipient_can_drop().await?;
+    examiner.check_recipient_tables(plan, heartbeat).await?;
+    examiner.check_disk_space().await?;
+
     gate::check(plan, examiner.found).map_err(GateError::Refused)
 }
 
@@ -76,15 +78,13 @@ pub(crate) async fn check_recipient(
     heartbeat: &str,
 ) -> Result<Cleared, GateError> {
     let mut examiner = Examiner::connect(plan, recipient, primary).await?;
-    examiner.recipient_tables(plan, heartbeat).await?;
-    gate::check(
-        plan,
-        Inspection {
-            obstacles: Vec::new(),
-            ..examiner.found
-        },
-    )
-    .map_err(GateError::Refused)
+    examiner.check_recipient_tables(plan, heartbeat).await?;
+
+    let inspection = Inspection {
+        obstacles: Vec::new(),
+        ..examiner.found
+    };
+    gate::check(plan, inspection).map_err(GateError::Refused)
 }
 
 /// Returns the tables whose rows a completed clone has left out, each `schema.name`. A table may have been filled since
@@ -101,11 +101,16 @@ pub(crate) async fn omitted(clone: &mut Connection, primary: Option<Target>) -> 
     Ok(tables.iter().map(|table| table.name.to_string()).collect())
 }
 
-/// Returns those of `tables` that have rows on a server.
+/// Returns those of `tables` that may have rows on a server. Stops once it has more than can be reported.
 async fn with_rows(conn: &mut LazyConnection, tables: &[StoredTable]) -> Result<Vec<TableName>, MysqlError> {
     let mut found = Vec::new();
     for table in tables {
-        if !is_enough(&found) && tables::has_rows(conn.open(STATEMENT_TIMEOUT).await?, &table.name).await? {
+        if exceeds_report_limit(&found) {
+            break;
+        }
+
+        let connection = conn.open(STATEMENT_TIMEOUT).await?;
+        if tables::has_rows(connection, &table.name).await? {
             found.push(table.name.clone());
         }
     }
@@ -113,10 +118,17 @@ async fn with_rows(conn: &mut LazyConnection, tables: &[StoredTable]) -> Result<
 }
 
 /// Returns whether there are more tables than a message or a record names.
-fn is_enough<T>(tables: &[T]) -> bool {
+fn exceeds_report_limit<T>(tables: &[T]) -> bool {
     tables.len() > MAX_OBJECTS
 }
 
+/// Returns whether a table outside InnoDB would be broken on the clone, and not merely empty.
+fn is_unclonable(table: &StoredTable) -> bool {
+    // With a backtick in such a name, mysqld does not start after the clone (8.4.2).
+    table.storage == Storage::Other || table.name.to_string().contains('`')
+}
+
+/// Collects what would make a clone fail or lose data.
 struct Examiner {
     recipient: LazyConnection,
     donor: Connection,
@@ -135,8 +147,8 @@ impl Examiner {
         })
     }
 
-    /// Looks for clients of a writable donor that would block the clone, or write behind it.
-    async fn donor_sessions(&mut self) -> Result<(), MysqlError> {
+    /// Looks for clients of a writable donor that would block the clone, or write without logging.
+    async fn check_donor_sessions(&mut self) -> Result<(), MysqlError> {
         let gtids = self.donor.gtids(STATEMENT_TIMEOUT).await?;
         if gtids.state.read_only {
             return Ok(());
@@ -158,22 +170,20 @@ impl Examiner {
     }
 
     /// Looks for tables that the clone would not copy.
-    async fn donor_tables(&mut self) -> Result<(), MysqlError> {
+    async fn check_donor_tables(&mut self) -> Result<(), MysqlError> {
         let tables = tables::list(&mut self.donor, OUTSIDE_INNODB).await?;
 
-        // With a backtick in such a name, mysqld does not start after the clone (8.4.2).
-        let is_broken = |table: &&StoredTable| table.storage == Storage::Other || table.name.to_string().contains('`');
-        let broken: Vec<_> = tables
+        let unclonable: Vec<_> = tables
             .iter()
-            .filter(is_broken)
+            .filter(|table| is_unclonable(table))
             .take(MAX_OBJECTS + 1)
-            .map(|it| it.name.clone())
+            .map(|table| table.name.clone())
             .collect();
-        if !broken.is_empty() {
-            self.found.obstacles.push(Obstacle::NotClonable(broken));
+        if !unclonable.is_empty() {
+            self.found.obstacles.push(Obstacle::NotClonable(unclonable));
         }
 
-        // The donor may be a clone itself, and lack them already.
+        // Ask the primary, because the donor may be a clone itself and lack the rows already.
         let filled = with_rows(&mut self.primary, &tables).await?;
         if !filled.is_empty() {
             self.found.losses.push(Loss::NotCopied(filled));
@@ -182,32 +192,21 @@ impl Examiner {
     }
 
     /// Looks for what would stop the clone halfway through dropping the tables.
-    async fn recipient_can_drop(&mut self) -> Result<(), MysqlError> {
+    async fn check_recipient_can_drop(&mut self) -> Result<(), MysqlError> {
         const BACKTICKS: &str = "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME LIKE '%`%' \
              UNION ALL SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) FROM information_schema.TABLES \
              WHERE TABLE_TYPE = 'BASE TABLE' AND TABLE_NAME LIKE '%`%' LIMIT 100";
-        let names: Vec<_> = self
-            .recipient
-            .rows(BACKTICKS, LIST_TIMEOUT)
-            .await?
-            .iter()
-            .filter_map(Row::first_text)
-            .collect();
+        const READ_ONLY: &str =
+            "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA_EXTENSIONS WHERE OPTIONS LIKE '%READ ONLY=1%'";
+
+        let names = self.recipient.first_column(BACKTICKS, LIST_TIMEOUT).await?;
         if !names.is_empty() {
             self.found.obstacles.push(Obstacle::BacktickInName(names));
         }
 
-        const READ_ONLY: &str =
-            "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA_EXTENSIONS WHERE OPTIONS LIKE '%READ ONLY=1%'";
-        let names: Vec<_> = self
-            .recipient
-            .rows(READ_ONLY, LIST_TIMEOUT)
-            .await?
-            .iter()
-            .filter_map(Row::first_text)
-            .collect();
-        if !names.is_empty() {
-            self.found.obstacles.push(Obstacle::ReadOnlySchemas(names));
+        let schemas = self.recipient.first_column(READ_ONLY, LIST_TIMEOUT).await?;
+        if !schemas.is_empty() {
+            self.found.obstacles.push(Obstacle::ReadOnlySchemas(schemas));
         }
 
         if xa::count_abandoned(&mut self.recipient).await? > 0 {
@@ -217,8 +216,9 @@ impl Examiner {
     }
 
     /// Looks for rows that only the recipient has.
-    async fn recipient_tables(&mut self, plan: &ClonePlan, heartbeat: &str) -> Result<(), MysqlError> {
-        // The primary has a copy's InnoDB rows, or newer ones. It may lack the others, if it is a clone.
+    async fn check_recipient_tables(&mut self, plan: &ClonePlan, heartbeat: &str) -> Result<(), MysqlError> {
+        // If the recipient is a copy of this cluster, the primary has its InnoDB rows or newer ones. The primary may
+        // lack the rows of other engines, because it may be a clone itself.
         let is_copy = plan.recipient != Recipient::Unmanaged || self.is_older_copy().await?;
         let condition = if is_copy {
             OUTSIDE_INNODB.to_owned()
@@ -227,18 +227,20 @@ impl Examiner {
         };
 
         let recipient = self.recipient.open(STATEMENT_TIMEOUT).await?;
-        let mut objects = Vec::new();
+        let mut only_on_recipient = Vec::new();
         let mut without_files = Vec::new();
         for table in tables::list(recipient, &condition).await? {
-            if is_enough(&objects) && table.storage == Storage::InnoDb {
+            if exceeds_report_limit(&only_on_recipient) && table.storage == Storage::InnoDb {
                 continue;
             }
+
             match table.contents(recipient).await? {
                 Contents::FilesMissing => without_files.push(table.name),
                 Contents::MayHaveRows if plan.recipient != Recipient::Discarded => {
                     let primary = self.primary.open(STATEMENT_TIMEOUT).await?;
-                    if !is_copy || !tables::has_rows(primary, &table.name).await? {
-                        objects.push(table.name.to_string());
+                    let primary_has_rows = is_copy && tables::has_rows(primary, &table.name).await?;
+                    if !primary_has_rows {
+                        only_on_recipient.push(table.name.to_string());
                     }
                 }
                 Contents::MayHaveRows | Contents::Empty => {}
@@ -248,10 +250,10 @@ impl Examiner {
         if !without_files.is_empty() {
             self.found.obstacles.push(Obstacle::FilesMissing(without_files));
         }
-        if !objects.is_empty() {
+        if !only_on_recipient.is_empty() {
             self.found.losses.push(Loss::LastCopy {
                 member: plan.name.clone(),
-                objects,
+                objects: only_on_recipient,
             });
         }
         Ok(())
@@ -260,16 +262,24 @@ impl Examiner {
     /// Returns whether the recipient has GTIDs, and the primary has all of them.
     async fn is_older_copy(&mut self) -> Result<bool, MysqlError> {
         let executed = self.recipient.gtids(STATEMENT_TIMEOUT).await?.executed;
-        Ok(!executed.is_empty() && self.primary.gtids(STATEMENT_TIMEOUT).await?.lacks(&executed).is_empty())
+        if executed.is_empty() {
+            return Ok(false);
+        }
+
+        let primary = self.primary.gtids(STATEMENT_TIMEOUT).await?;
+        Ok(primary.lacks(&executed).is_empty())
     }
 
-    /// MySQL compares the sizes only after it has dropped the data.
-    async fn disk_space(&mut self) -> Result<(), MysqlError> {
+    /// Checks that the donor's data fits on the recipient's disk. MySQL compares the sizes only after it has dropped
+    /// the data.
+    async fn check_disk_space(&mut self) -> Result<(), MysqlError> {
         const SIZE: &str = "SELECT CAST(SUM(ALLOCATED_SIZE) AS UNSIGNED) AS size, @@datadir AS datadir, \
              @@server_uuid AS uuid FROM information_schema.INNODB_TABLESPACES \
              JOIN information_schema.INNODB_DATAFILES USING (SPACE) WHERE PATH LIKE './%'";
-        let own = self.recipient.row(SIZE, LIST_TIMEOUT).await?;
-        let Some(free) = free_space(Path::new(&own.text_or_empty("datadir")), &own.text_or_empty("uuid")) else {
+
+        let recipient = self.recipient.row(SIZE, LIST_TIMEOUT).await?;
+        let datadir = recipient.text_or_empty("datadir");
+        let Some(free) = free_space(Path::new(&datadir), &recipient.text_or_empty("uuid")) else {
             return Ok(());
         };
 
@@ -278,9 +288,9 @@ impl Examiner {
             .recipient
             .rows("SHOW BINARY LOGS", LIST_TIMEOUT)
             .await
-            .or_empty_if(|it| it.code().is_some())?;
-        let logs: u64 = logs.iter().filter_map(|row| row.number("File_size")).sum();
-        let available = free + logs + own.number("size").unwrap_or(0);
+            .or_empty_if(|error| error.code().is_some())?;
+        let log_bytes: u64 = logs.iter().filter_map(|row| row.number("File_size")).sum();
+        let available = free + log_bytes + recipient.number("size").unwrap_or(0);
 
         let needed = self.donor.row(SIZE, LIST_TIMEOUT).await?.number("size").unwrap_or(0);
         if needed > available {

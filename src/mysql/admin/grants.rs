@@ -31,11 +31,12 @@ pub async fn of_session(conn: &mut LazyConnection, limit: Duration) -> Result<Gr
 
 /// Returns the session's active roles as a list quoted by the server, if there are any.
 pub async fn active_roles(conn: &mut LazyConnection, limit: Duration) -> Result<Option<String>, MysqlError> {
-    let roles = conn
-        .row("SELECT CURRENT_ROLE() AS roles", limit)
-        .await?
-        .text_or_empty("roles");
-    Ok(Some(roles).filter(|roles| !matches!(roles.as_str(), "NONE" | "")))
+    let row = conn.row("SELECT CURRENT_ROLE() AS roles", limit).await?;
+    let roles = row.text_or_empty("roles");
+    if roles.is_empty() || roles == "NONE" {
+        return Ok(None);
+    }
+    Ok(Some(roles))
 }
 
 impl Grants {
@@ -58,16 +59,12 @@ impl Grants {
 
     /// Whether `privilege` is granted on the schema or on `*.*`.
     pub fn has_on(&self, schema: &str, privilege: &str) -> bool {
-        let covers = |level: &str| {
-            level
-                .strip_suffix(".*")
-                .is_some_and(|it| is_like(it, &identifier(schema)))
-        };
-        self.has(privilege)
-            || self
-                .0
-                .iter()
-                .any(|grant| covers(&grant.level) && grant.includes(privilege))
+        if self.has(privilege) {
+            return true;
+        }
+        self.0
+            .iter()
+            .any(|grant| grant.covers_schema(schema) && grant.includes(privilege))
     }
 
     /// Whether any grant allows INSERT on the table.
@@ -88,16 +85,28 @@ impl Grants {
 }
 
 impl Grant {
+    /// Parses `GRANT privileges ON level TO account`. Returns `None` for any other statement.
     fn parse(statement: &str) -> Option<Self> {
+        let grant = statement.strip_prefix("GRANT ")?;
+
         // A role grant starts with the quoted name, which may contain ` ON `.
-        let grant = statement
-            .strip_prefix("GRANT ")
-            .filter(|grant| !grant.starts_with('`'))?;
+        if grant.starts_with('`') {
+            return None;
+        }
+
         let (privileges, rest) = grant.split_once(" ON ")?;
+        let (level, _account) = rest.split_once(" TO ")?;
         Some(Self {
             privileges: privileges.to_owned(),
-            level: rest.split_once(" TO ")?.0.to_owned(),
+            level: level.to_owned(),
         })
+    }
+
+    /// Whether the level is `pattern.*`, with a pattern that matches `schema`.
+    fn covers_schema(&self, schema: &str) -> bool {
+        self.level
+            .strip_suffix(".*")
+            .is_some_and(|pattern| is_like(pattern, &identifier(schema)))
     }
 
     /// Whether `privilege` is granted for the whole level, and not only for some columns.
@@ -108,37 +117,45 @@ impl Grant {
             .any(|name| name == privilege || name == "ALL PRIVILEGES")
     }
 
+    /// Whether SELECT is granted for the whole level, or for this column.
     fn selects(&self, column: &str) -> bool {
-        let list = self
-            .privileges
-            .split_once("SELECT (")
-            .and_then(|(_, rest)| rest.split_once(')'));
-        let mut columns = list.unwrap_or_default().0.split(',');
-        self.includes("SELECT") || columns.any(|name| name.trim().trim_matches('`') == column)
+        if self.includes("SELECT") {
+            return true;
+        }
+
+        let columns = self.select_column_list().unwrap_or_default();
+        columns.split(',').any(|name| name.trim().trim_matches('`') == column)
+    }
+
+    /// Returns the text between the parentheses of `SELECT (a, b)`, if the grant has that form.
+    fn select_column_list(&self) -> Option<&str> {
+        let (_, rest) = self.privileges.split_once("SELECT (")?;
+        let (columns, _) = rest.split_once(')')?;
+        Some(columns)
     }
 }
 
 /// Matches a schema name against a `LIKE` pattern with `_`, `%` and backslash escapes.
 fn is_like(pattern: &str, name: &str) -> bool {
-    let mut chars = pattern.chars();
-    let Some(first) = chars.next() else {
-        return name.is_empty();
-    };
-    let rest = chars.as_str();
+    let mut pattern_chars = pattern.chars();
     let mut name_chars = name.chars();
-    match first {
-        '%' => name
-            .char_indices()
-            .map(|(at, _)| &name[at..])
-            .chain([""])
-            .any(|end| is_like(rest, end)),
-        '_' => name_chars.next().is_some() && is_like(rest, name_chars.as_str()),
-        '\\' if !rest.is_empty() => {
-            let mut literal = rest.chars();
-            literal.next() == name_chars.next() && is_like(literal.as_str(), name_chars.as_str())
+
+    let first_matches = match pattern_chars.next() {
+        None => return name.is_empty(),
+        Some('%') => {
+            let mut suffixes = name.char_indices().map(|(start, _)| &name[start..]).chain([""]);
+            return suffixes.any(|suffix| is_like(pattern_chars.as_str(), suffix));
         }
-        char => name_chars.next() == Some(char) && is_like(rest, name_chars.as_str()),
-    }
+        Some('_') => name_chars.next().is_some(),
+        Some('\\') => {
+            // A trailing backslash stands for itself.
+            let escaped = pattern_chars.next().unwrap_or('\\');
+            name_chars.next() == Some(escaped)
+        }
+        Some(literal) => name_chars.next() == Some(literal),
+    };
+
+    first_matches && is_like(pattern_chars.as_str(), name_chars.as_str())
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ pub(crate) struct Before {
     acknowledging: bool,
 }
 
-/// `@@server_uuid`.
+/// Returns `@@server_uuid`.
 pub(crate) async fn server_uuid(conn: &mut LazyConnection) -> Result<String, ControlError> {
     Ok(conn.state(STATEMENT_TIMEOUT).await.doing("reading server_uuid")?.uuid)
 }
@@ -37,22 +37,25 @@ pub(crate) async fn has_heartbeats(conn: &mut LazyConnection, schema: &str) -> R
         "SELECT 1 FROM information_schema.TABLES WHERE TABLE_SCHEMA = {} AND TABLE_NAME = 'heartbeat'",
         literal(schema)
     );
-    Ok(!conn
+    let tables = conn
         .rows(&sql, STATEMENT_TIMEOUT)
         .await
-        .doing("looking for the heartbeat table")?
-        .is_empty())
+        .doing("looking for the heartbeat table")?;
+    Ok(!tables.is_empty())
 }
 
 /// Disables replica-side semi-sync and stops the IO thread, which would otherwise keep acknowledging
-/// (`docs/internals/hazards.md#4-ack-after-vote`). Verifies both.
+/// (`docs/internals/hazards.md#4-ack-after-vote`). Verifies both, and returns the previous state.
 ///
 /// # Errors
 /// See [`ControlError`]. It is safe to retry.
 pub(crate) async fn stop_acknowledging(conn: &mut LazyConnection) -> Result<Before, ControlError> {
     let acknowledging = semisync::is_enabled(conn, SemiSync::replica).await? == Some(true);
     // An interrupted `leave` leaves only the applier running. Count that as replicating, so the IO thread is restarted.
-    let receiving = threads(conn).await?.is_some_and(|[io, sql]| io != "No" || sql == "Yes");
+    let receiving = threads(conn)
+        .await?
+        .is_some_and(|running| running.io || running.applier);
+
     semisync::set_replica(conn, false).await?;
     reset_persisted(conn, &SEMI_SYNC).await?;
     if threads(conn).await?.is_some() {
@@ -60,12 +63,14 @@ pub(crate) async fn stop_acknowledging(conn: &mut LazyConnection) -> Result<Befo
             .await
             .doing("stopping the IO thread")?;
     }
-    let off = semisync::is_enabled(conn, SemiSync::replica).await? != Some(true);
-    if !off || threads(conn).await?.is_some_and(|[io, _]| io != "No") {
+
+    let is_still_enabled = semisync::is_enabled(conn, SemiSync::replica).await? == Some(true);
+    if is_still_enabled || threads(conn).await?.is_some_and(|running| running.io) {
         return Err(ControlError::NotInForce(
             "another client re-enabled semi-sync or restarted the IO thread".into(),
         ));
     }
+
     Ok(Before {
         receiving,
         acknowledging,
@@ -92,7 +97,7 @@ pub(crate) async fn restore_receiving(
 /// Commits a marker on the primary. A replica that re-enables semi-sync acknowledges earlier transactions only together
 /// with a later one. Without the marker, commits could wait forever (`docs/internals/hazards.md#16-stuck-commits`).
 pub(crate) async fn mark(primary: &mut LazyConnection, schema: &str) -> Result<(), ControlError> {
-    // Logged though it creates nothing.
+    // MySQL logs this statement even though it creates nothing.
     let sql = format!("CREATE DATABASE IF NOT EXISTS {}", identifier(schema));
     primary
         .run(&sql, STATEMENT_TIMEOUT)
@@ -110,31 +115,36 @@ pub(crate) async fn await_acknowledged_gtids(
     let schema = identifier(schema);
     let sql = format!("SELECT MAX(sequence) AS sequence FROM {schema}.heartbeat WHERE server_uuid = @@server_uuid");
     let deadline = Instant::now() + limit;
-    let mut first = None;
+
+    let mut baseline = None;
     loop {
         let row = primary
             .row(&sql, STATEMENT_TIMEOUT)
             .await
             .doing("reading the primary's heartbeat")?;
-        match (first, row.number("sequence")) {
-            (None, current) => first = current,
-            // An agent restart resets the sequence.
-            (Some(initial), Some(current)) if current < initial => first = Some(current),
-            (Some(initial), Some(current)) if current >= initial + 2 => break,
-            _ => {}
+
+        if let Some(sequence) = row.number("sequence") {
+            // An agent restart resets the sequence, so count from the lowest one seen.
+            let lowest = baseline.unwrap_or(sequence).min(sequence);
+            baseline = Some(lowest);
+
+            // The next heartbeat may have started before this call. The one after it cannot have.
+            if sequence >= lowest + 2 {
+                break;
+            }
         }
+
         if Instant::now() >= deadline {
             return Ok(None);
         }
         sleep(POLL).await;
     }
-    Ok(Some(
-        primary
-            .gtids(STATEMENT_TIMEOUT)
-            .await
-            .doing("reading the primary's gtid_executed")?
-            .executed,
-    ))
+
+    let gtids = primary
+        .gtids(STATEMENT_TIMEOUT)
+        .await
+        .doing("reading the primary's gtid_executed")?;
+    Ok(Some(gtids.executed))
 }
 
 /// Resets the variables that the agent persisted. Their runtime values stay in effect until mysqld restarts.
@@ -146,16 +156,18 @@ pub(crate) async fn reset_persisted_variables(conn: &mut LazyConnection) -> Resu
 /// Cleans up the last member: disables semi-sync, then drops the heartbeat tables and, if no table is left, the schema.
 pub(crate) async fn clean_up_primary(conn: &mut LazyConnection, schema: &str) -> Result<(), ControlError> {
     semisync::disable_source(conn).await?;
-    if conn
+
+    let is_read_only = conn
         .is_on("super_read_only", STATEMENT_TIMEOUT)
         .await
-        .doing("reading super_read_only")?
-    {
+        .doing("reading super_read_only")?;
+    if is_read_only {
         return Err(ControlError::NotInForce(
             Message::new(format!("cannot drop schema {schema}: the server is read-only"))
                 .with_hint("make the server writable, then drop the schema or run leave again"),
         ));
     }
+
     let name = identifier(schema);
     for table in ["heartbeat", "local"] {
         let sql = format!("DROP TABLE IF EXISTS {name}.{table}");
@@ -163,16 +175,16 @@ pub(crate) async fn clean_up_primary(conn: &mut LazyConnection, schema: &str) ->
             .await
             .doing("dropping the heartbeat tables")?;
     }
+
     let sql = format!(
         "SELECT 1 FROM information_schema.TABLES WHERE TABLE_SCHEMA = {}",
         literal(schema)
     );
-    if conn
+    let remaining_tables = conn
         .rows(&sql, STATEMENT_TIMEOUT)
         .await
-        .doing("listing the tables in the heartbeat schema")?
-        .is_empty()
-    {
+        .doing("listing the tables in the heartbeat schema")?;
+    if remaining_tables.is_empty() {
         let sql = format!("DROP DATABASE IF EXISTS {name}");
         conn.run(&sql, STATEMENT_TIMEOUT)
             .await
@@ -191,15 +203,30 @@ async fn reset_persisted(conn: &mut LazyConnection, variables: &[&str]) -> Resul
     Ok(())
 }
 
-/// Returns `Replica_IO_Running` and `Replica_SQL_Running`, or `None` without a channel.
-async fn threads(conn: &mut LazyConnection) -> Result<Option<[String; 2]>, ControlError> {
-    let rows = conn
+/// Which threads of a replication channel are running.
+struct RunningThreads {
+    /// Also true while the IO thread is connecting.
+    io: bool,
+    applier: bool,
+}
+
+/// Returns the threads of a channel whose IO thread runs, or else of the first one. Returns `None` without a channel.
+async fn threads(conn: &mut LazyConnection) -> Result<Option<RunningThreads>, ControlError> {
+    let channels = conn
         .rows("SHOW REPLICA STATUS", STATEMENT_TIMEOUT)
         .await
         .doing("reading the replication status")?;
+
     // Semi-sync is a server-wide setting, so a running IO thread counts whatever its channel.
-    let running = rows.iter().find(|row| row.text_or_empty("Replica_IO_Running") != "No");
-    Ok(running
-        .or(rows.first())
-        .map(|row| ["Replica_IO_Running", "Replica_SQL_Running"].map(|column| row.text_or_empty(column))))
+    let receiving = channels
+        .iter()
+        .find(|row| row.text_or_empty("Replica_IO_Running") != "No");
+    let Some(channel) = receiving.or(channels.first()) else {
+        return Ok(None);
+    };
+
+    Ok(Some(RunningThreads {
+        io: receiving.is_some(),
+        applier: channel.text_or_empty("Replica_SQL_Running") == "Yes",
+    }))
 }

@@ -6,7 +6,8 @@ use mysql_ha_core::model::message::Message;
 
 use crate::mysql::connection::dialect::{Flavor, SemiSync};
 use crate::mysql::connection::error::MysqlError;
-use crate::mysql::connection::{Connection, Row, STATEMENT_TIMEOUT, identifier, literal};
+use crate::mysql::connection::queries::Queries;
+use crate::mysql::connection::{Connection, STATEMENT_TIMEOUT, identifier, literal};
 use crate::mysql::facts::setup;
 
 const GRANTS: &str = include_str!("../../../packaging/grants.sql");
@@ -66,12 +67,30 @@ impl Server {
 
 /// Reads the server. The inner error says why it is not supported.
 pub(crate) async fn read(admin: &mut Connection) -> Result<Result<Server, Message>, MysqlError> {
-    let variables = setup::variables(admin, STATEMENT_TIMEOUT).await?;
-    let mut rows = async |sql: &str| admin.rows(sql, STATEMENT_TIMEOUT).await;
     let mut server = Server {
-        variables,
+        variables: setup::variables(admin, STATEMENT_TIMEOUT).await?,
         ..Server::default()
     };
+    if let Some(why) = unsupported_reason(admin, &server).await? {
+        return Ok(Err(why));
+    }
+
+    read_replication(admin, &mut server).await?;
+    read_plugins(admin, &mut server).await?;
+    read_accounts(admin, &mut server).await?;
+
+    let status = admin
+        .rows("SHOW GLOBAL STATUS LIKE 'Current_tls_cert'", STATEMENT_TIMEOUT)
+        .await?;
+    if let Some(row) = status.first() {
+        server.certificate = row.text_or_empty("Value");
+    }
+
+    Ok(Ok(server))
+}
+
+/// Returns why `init` cannot set up the server, or `None` if it can.
+async fn unsupported_reason(admin: &mut Connection, server: &Server) -> Result<Option<Message>, MysqlError> {
     let mut flavor = Flavor {
         version: server.variable("version").to_owned(),
         comment: server.variable("version_comment").to_owned(),
@@ -79,62 +98,78 @@ pub(crate) async fn read(admin: &mut Connection) -> Result<Result<Server, Messag
         gtid_mode: "ON".to_owned(),
         group_member: false,
     };
-    flavor.group_member = flavor.unsupported().is_none() && !rows(GROUP_MEMBERS).await?.is_empty();
     if let Some(why) = flavor.unsupported() {
-        return Ok(Err(why));
+        return Ok(Some(why));
     }
-    for row in rows("SHOW REPLICA STATUS").await? {
-        let address = format!(
-            "{}:{}",
-            row.text_or_empty("Source_Host"),
-            row.text_or_empty("Source_Port")
-        );
-        server.sources.push((address, row.text_or_empty("Source_UUID")));
+
+    flavor.group_member = !admin.rows(GROUP_MEMBERS, STATEMENT_TIMEOUT).await?.is_empty();
+    Ok(flavor.unsupported())
+}
+
+/// Fills in the server's sources and replicas.
+async fn read_replication(admin: &mut Connection, server: &mut Server) -> Result<(), MysqlError> {
+    for channel in admin.rows("SHOW REPLICA STATUS", STATEMENT_TIMEOUT).await? {
+        let host = channel.text_or_empty("Source_Host");
+        let port = channel.text_or_empty("Source_Port");
+        let uuid = channel.text_or_empty("Source_UUID");
+        server.sources.push((format!("{host}:{port}"), uuid));
     }
-    server.replicas = rows("SHOW REPLICAS").await?.len();
-    server.expects_replicas = !rows(REPLICA_ACCOUNTS).await?.is_empty();
-    let listed: Vec<String> = rows("SELECT name FROM mysql.plugin")
-        .await?
-        .iter()
-        .filter_map(Row::first_text)
-        .collect();
-    for row in rows(PLUGINS).await? {
-        let name = row.text_or_empty("name");
-        if row.is_on("has_library") && !listed.iter().any(|listed| listed.eq_ignore_ascii_case(&name)) {
+
+    server.replicas = admin.rows("SHOW REPLICAS", STATEMENT_TIMEOUT).await?.len();
+    server.expects_replicas = !admin.rows(REPLICA_ACCOUNTS, STATEMENT_TIMEOUT).await?.is_empty();
+    Ok(())
+}
+
+/// Fills in the active plugins, and which of them a startup option loads.
+async fn read_plugins(admin: &mut Connection, server: &mut Server) -> Result<(), MysqlError> {
+    let installed = admin
+        .first_column("SELECT name FROM mysql.plugin", STATEMENT_TIMEOUT)
+        .await?;
+
+    for plugin in admin.rows(PLUGINS, STATEMENT_TIMEOUT).await? {
+        let name = plugin.text_or_empty("name");
+        let is_installed = installed.iter().any(|other| other.eq_ignore_ascii_case(&name));
+        if plugin.is_on("has_library") && !is_installed {
             server.option_plugins.insert(name.clone());
         }
         server.plugins.insert(name);
     }
-    for row in rows(ACCOUNTS).await? {
-        server
-            .accounts
-            .push((row.text_or_empty("User"), row.text_or_empty("Host")));
-        server
-            .plaintext_users
-            .extend(row.text("User").filter(|_| row.is_on("plaintext")));
-        server.verifies_clients |= row.is_on("x509");
+    Ok(())
+}
+
+/// Fills in the accounts and their TLS requirements.
+async fn read_accounts(admin: &mut Connection, server: &mut Server) -> Result<(), MysqlError> {
+    for account in admin.rows(ACCOUNTS, STATEMENT_TIMEOUT).await? {
+        let user_and_host = (account.text_or_empty("User"), account.text_or_empty("Host"));
+        server.accounts.push(user_and_host);
+
+        if account.is_on("plaintext")
+            && let Some(user) = account.text("User")
+        {
+            server.plaintext_users.insert(user);
+        }
+        if account.is_on("x509") {
+            server.verifies_clients = true;
+        }
     }
-    let certificate = rows("SHOW GLOBAL STATUS LIKE 'Current_tls_cert'").await?;
-    server.certificate = certificate
-        .first()
-        .map(|row| row.text_or_empty("Value"))
-        .unwrap_or_default();
-    Ok(Ok(server))
+    Ok(())
 }
 
 /// Returns the statements of `packaging/grants.sql` for the agent's account. `schema` is `heartbeat.schema`.
 pub(crate) fn agent_account(user: &str, password: &str, schema: &str) -> Vec<String> {
-    let statements = grants().into_iter().filter(|sql| !sql.contains("'repl'@"));
-    let named = statements.map(|sql| sql.replace("`mysql_ha`", &identifier(schema)));
-    named
-        .map(|sql| for_account(&sql, ("'agent'@", user), ("'@AGENT_PASSWORD@'", password)))
+    grant_statements()
+        .into_iter()
+        .filter(|sql| !sql.contains(REPLICATION.user))
+        .map(|sql| sql.replace("`mysql_ha`", &identifier(schema)))
+        .map(|sql| AGENT.fill_in(&sql, user, password))
         .collect()
 }
 
 /// Returns the statements for the agent's account on the unix socket, where an account with `REQUIRE SSL` is refused.
 /// It takes over the agent's logins at once, so it is created with its role.
 pub(crate) fn local_account(user: &str, password: &str) -> [String; 2] {
-    let (account, password) = (format!("{}@'localhost'", literal(user)), literal(password));
+    let account = format!("{}@'localhost'", literal(user));
+    let password = literal(password);
     let options = "DEFAULT ROLE 'mysql_ha_agent' PASSWORD EXPIRE NEVER";
     [
         format!("CREATE USER IF NOT EXISTS {account} IDENTIFIED BY {password} {options}"),
@@ -144,18 +179,21 @@ pub(crate) fn local_account(user: &str, password: &str) -> [String; 2] {
 
 /// Returns the statements of `packaging/grants.sql` for a replication account.
 pub(crate) fn replication_account(user: &str, password: &str) -> Vec<String> {
-    let statements = grants().into_iter().filter(|sql| sql.contains("'repl'@"));
-    statements
-        .map(|sql| for_account(&sql, ("'repl'@", user), ("'@REPL_PASSWORD@'", password)))
+    grant_statements()
+        .into_iter()
+        .filter(|sql| sql.contains(REPLICATION.user))
+        .map(|sql| REPLICATION.fill_in(&sql, user, password))
         .collect()
 }
 
-fn grants() -> Vec<String> {
+/// Splits `packaging/grants.sql` into statements, each on one line and without comments.
+fn grant_statements() -> Vec<String> {
     let lines: Vec<&str> = GRANTS
         .lines()
         .filter(|line| !line.starts_with("--"))
         .map(str::trim)
         .collect();
+
     lines
         .join(" ")
         .split(';')
@@ -165,48 +203,89 @@ fn grants() -> Vec<String> {
         .collect()
 }
 
-/// `user` and `password` are each a placeholder and its value.
-fn for_account(sql: &str, user: (&str, &str), password: (&str, &str)) -> String {
-    sql.replace(user.0, &format!("{}@", literal(user.1)))
-        .replace(password.0, &literal(password.1))
+/// The texts that stand for an account's user and password in `packaging/grants.sql`.
+struct Placeholders {
+    user: &'static str,
+    password: &'static str,
+}
+
+const AGENT: Placeholders = Placeholders {
+    user: "'agent'@",
+    password: "'@AGENT_PASSWORD@'",
+};
+const REPLICATION: Placeholders = Placeholders {
+    user: "'repl'@",
+    password: "'@REPL_PASSWORD@'",
+};
+
+impl Placeholders {
+    /// Returns `sql` with the real user and password.
+    fn fill_in(&self, sql: &str, user: &str, password: &str) -> String {
+        sql.replace(self.user, &format!("{}@", literal(user)))
+            .replace(self.password, &literal(password))
+    }
 }
 
 /// Returns the options in the `[client]` and `[mysql]` groups of an option file, such as `~/.my.cnf`. The syntax
 /// follows "Using Option Files" in the MySQL manual. `!include` is ignored.
 pub(crate) fn client_options(text: &str) -> BTreeMap<String, String> {
     let mut options = BTreeMap::new();
-    let mut applies = false;
-    for line in text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';'])) {
-        if let Some((group, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-            applies = ["client", "mysql"].contains(&group.trim().to_lowercase().as_str());
-        } else if let Some((name, value)) = line.split_once('=').filter(|_| applies) {
+    let mut in_client_group = false;
+
+    for line in text.lines().map(str::trim) {
+        let is_comment = line.starts_with(['#', ';']);
+        if is_comment {
+            continue;
+        }
+
+        if let Some(header) = line.strip_prefix('[')
+            && let Some((group, _)) = header.split_once(']')
+        {
+            let group = group.trim().to_lowercase();
+            in_client_group = group == "client" || group == "mysql";
+        } else if in_client_group && let Some((name, value)) = line.split_once('=') {
             options.insert(name.trim().to_owned(), option_value(value.trim()));
         }
     }
+
     options
 }
 
+/// Parses an option's value. A quoted value ends at its closing quote, and any other at a comment.
 fn option_value(text: &str) -> String {
-    let quote = text.chars().next().filter(|first| ['"', '\''].contains(first));
-    let mut chars = text.chars().skip(usize::from(quote.is_some()));
-    let mut value = String::new();
-    while let Some(next) = chars.next().filter(|next| *next != quote.unwrap_or('#')) {
-        match next {
-            '\\' => match chars.next() {
-                Some('s') => value.push(' '),
-                Some('t') => value.push('\t'),
-                Some('n') => value.push('\n'),
-                Some(escaped @ ('\\' | '"' | '\'')) => value.push(escaped),
-                other => value.extend(std::iter::once('\\').chain(other)),
-            },
-            _ => value.push(next),
+    for quote in ['"', '\''] {
+        if let Some(quoted) = text.strip_prefix(quote) {
+            return unescape_until(quoted, quote);
         }
     }
-    if quote.is_some() {
-        value
-    } else {
-        value.trim_end().to_owned()
+    unescape_until(text, '#').trim_end().to_owned()
+}
+
+/// Resolves backslash escapes up to the first unescaped `terminator`. An unknown escape keeps its backslash.
+fn unescape_until(text: &str, terminator: char) -> String {
+    let mut value = String::new();
+    let mut chars = text.chars();
+
+    while let Some(next) = chars.next() {
+        if next == terminator {
+            break;
+        }
+        if next != '\\' {
+            value.push(next);
+            continue;
+        }
+
+        match chars.next() {
+            Some('s') => value.push(' '),
+            Some('t') => value.push('\t'),
+            Some('n') => value.push('\n'),
+            Some(escaped @ ('\\' | '"' | '\'')) => value.push(escaped),
+            Some(unknown) => value.extend(['\\', unknown]),
+            None => value.push('\\'),
+        }
     }
+
+    value
 }
 
 #[cfg(test)]

@@ -5,9 +5,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::mysql::connection::error::MysqlError;
-use crate::mysql::connection::{Connection, Row, STATEMENT_TIMEOUT, identifier, literal};
+use crate::mysql::connection::queries::Queries;
+use crate::mysql::connection::{Connection, STATEMENT_TIMEOUT, identifier, literal};
 
-/// The origin may have had another `heartbeat.schema`.
+/// Finds heartbeat tables by their columns, because the backup's cluster may have had another `heartbeat.schema`.
 const HEARTBEATS: &str = "SELECT TABLE_SCHEMA FROM information_schema.COLUMNS WHERE TABLE_NAME = 'heartbeat' \
      AND COLUMN_NAME IN ('server_uuid', 'name', 'epoch', 'sequence', 'written_at') GROUP BY 1 HAVING COUNT(*) = 5";
 /// The accounts of `grants.sql`, and the per-host replication accounts.
@@ -45,37 +46,51 @@ pub(crate) struct Leftovers {
     pub reload: Vec<String>,
 }
 
-/// Reads the server. The session `ours` is not that of an agent.
+/// Reads the leftovers. `ours` is the id of the caller's own session, which must not be mistaken for an agent's.
 pub(crate) async fn read(admin: &mut Connection, ours: u32) -> Result<Leftovers, MysqlError> {
-    let reload = AdminLogin::read(admin).await?.reload_accounts(admin).await?;
-    let mut rows = async |sql: &str| admin.rows(sql, STATEMENT_TIMEOUT).await;
-    let texts = |rows: Vec<Row>| rows.iter().filter_map(Row::first_text).collect::<Vec<_>>();
-    let sessions = texts(
-        rows(&format!(
-            "SELECT USER FROM information_schema.PROCESSLIST WHERE ID <> {ours}"
-        ))
-        .await?,
-    );
-    let accounts = rows(ACCOUNTS).await?;
-    let event = |row: &Row| {
-        let [db, name] = ["db", "name"].map(|column| identifier(&row.text_or_empty(column)));
-        (format!("{db}.{name}"), row.is_on("is_off"))
-    };
+    let login = AdminLogin::read(admin).await?;
+    let reload = login.reload_accounts(admin).await?;
+
+    let sql = format!("SELECT USER FROM information_schema.PROCESSLIST WHERE ID <> {ours}");
+    let connected_users = admin.first_column(&sql, STATEMENT_TIMEOUT).await?;
+
+    let mut accounts = Vec::new();
+    let mut has_agent = false;
+    for account in admin.rows(ACCOUNTS, STATEMENT_TIMEOUT).await? {
+        let user = account.text_or_empty("User");
+        if !account.is_on("is_replica") && connected_users.contains(&user) {
+            has_agent = true;
+        }
+        accounts.push((user, account.text_or_empty("Host")));
+    }
+
+    let heartbeats = admin.first_column(HEARTBEATS, STATEMENT_TIMEOUT).await?;
+    let io_threads = admin.rows(IO_THREADS, STATEMENT_TIMEOUT).await?;
+    let events = scheduled_events(admin).await?;
+    let scheduler = admin.rows(SCHEDULER, STATEMENT_TIMEOUT).await?;
+    let persisted = admin.first_column(PERSISTED, STATEMENT_TIMEOUT).await?;
+
     Ok(Leftovers {
-        heartbeats: texts(rows(HEARTBEATS).await?),
-        has_agent: accounts
-            .iter()
-            .any(|row| !row.is_on("is_replica") && sessions.contains(&row.text_or_empty("User"))),
-        accounts: accounts
-            .iter()
-            .map(|row| (row.text_or_empty("User"), row.text_or_empty("Host")))
-            .collect(),
-        is_replicating: !rows(IO_THREADS).await?.is_empty(),
-        events: rows(EVENTS).await?.iter().map(event).collect(),
-        wants_scheduler: rows(SCHEDULER).await?.iter().any(|row| row.is_on("is_wanted")),
-        persisted: texts(rows(PERSISTED).await?),
+        heartbeats,
+        accounts,
+        has_agent,
+        is_replicating: !io_threads.is_empty(),
+        events,
+        wants_scheduler: scheduler.iter().any(|row| row.is_on("is_wanted")),
+        persisted,
         reload,
     })
+}
+
+/// Returns the quoted name of each scheduled event, and whether it is disabled.
+async fn scheduled_events(admin: &mut Connection) -> Result<Vec<(String, bool)>, MysqlError> {
+    let mut events = Vec::new();
+    for row in admin.rows(EVENTS, STATEMENT_TIMEOUT).await? {
+        let db = identifier(&row.text_or_empty("db"));
+        let name = identifier(&row.text_or_empty("name"));
+        events.push((format!("{db}.{name}"), row.is_on("is_off")));
+    }
+    Ok(events)
 }
 
 /// The account that is logged in. It has no `Debug`, because it contains a password hash.
@@ -88,28 +103,24 @@ pub(crate) struct AdminLogin {
 }
 
 impl AdminLogin {
+    /// Reads the session's account as the server has loaded it, whatever the grant tables contain now.
     pub(crate) async fn read(admin: &mut Connection) -> Result<Self, MysqlError> {
-        let create = loaded_account(admin, STATEMENT_TIMEOUT).await?;
-        let account = create.trim_start_matches("CREATE USER ");
-        // Its roles may not be in the backup.
-        let login = account
-            .split(" DEFAULT ROLE ")
-            .next()
-            .and_then(|it| it.split(" REQUIRE ").next())
-            .unwrap_or(account);
-        // A plugin without a hash would expire the password.
-        let login = if login.contains("' AS ") {
-            login.to_owned()
-        } else {
-            format!("{login} AS ''")
-        };
+        let create_user = loaded_account(admin, STATEMENT_TIMEOUT).await?;
+        let account = create_user.trim_start_matches("CREATE USER ");
 
-        let grants = admin.rows("SHOW GRANTS", STATEMENT_TIMEOUT).await?;
-        let grants = grants
-            .iter()
-            .filter_map(Row::first_text)
-            .filter(|grant| grant.contains(" ON *.* TO "))
-            .collect();
+        // The account's roles may not be in the backup.
+        let without_roles = text_before(account, " DEFAULT ROLE ");
+        let mut login = text_before(without_roles, " REQUIRE ").to_owned();
+
+        // A plugin without a hash would expire the password.
+        let has_hash = login.contains("' AS ");
+        if !has_hash {
+            login.push_str(" AS ''");
+        }
+
+        let mut grants = admin.first_column("SHOW GRANTS", STATEMENT_TIMEOUT).await?;
+        grants.retain(|grant| grant.contains(" ON *.* TO "));
+
         Ok(Self { login, grants })
     }
 
@@ -117,83 +128,108 @@ impl AdminLogin {
     pub(crate) fn store_password(&self) -> String {
         let hash = self.login.split_once("' AS ").map_or("''", |(_, hash)| hash);
         format!(
-            "UPDATE mysql.user SET plugin = {}, authentication_string = {hash} WHERE CONCAT(User, '@', Host) = CURRENT_USER()",
+            "UPDATE mysql.user SET plugin = {}, authentication_string = {hash} \
+             WHERE CONCAT(User, '@', Host) = CURRENT_USER()",
             literal(self.plugin())
         )
     }
 
+    /// Returns the name of the authentication plugin, or an empty string if the login names none.
     fn plugin(&self) -> &str {
-        self.login
-            .split(" IDENTIFIED WITH '")
-            .nth(1)
-            .and_then(|it| it.split('\'').next())
-            .unwrap_or_default()
+        let from_name = self.login.split(" IDENTIFIED WITH '").nth(1).unwrap_or_default();
+        text_before(from_name, "'")
     }
 
     /// Returns the statements that put the grant tables into effect, and keep this account as it is.
     pub(crate) async fn reload_accounts(&self, admin: &mut Connection) -> Result<Vec<String>, MysqlError> {
-        let Self { login, grants } = self;
-        // The dump has replaced that table too, and Debian's root needs `auth_socket` after a restart.
+        const STORED_ACCOUNT: &str = "SELECT 1 FROM mysql.user WHERE CONCAT(User, '@', Host) = CURRENT_USER()";
+
+        // The dump has replaced `mysql.plugin` too, and Debian's root needs `auth_socket` after a restart.
         let keep_plugin = format!(
             "INSERT IGNORE INTO mysql.plugin SELECT PLUGIN_NAME, PLUGIN_LIBRARY FROM information_schema.PLUGINS \
-         WHERE PLUGIN_LIBRARY IS NOT NULL AND PLUGIN_NAME = {}",
+             WHERE PLUGIN_LIBRARY IS NOT NULL AND PLUGIN_NAME = {}",
             literal(self.plugin())
         );
-        let exists = "SELECT 1 FROM mysql.user WHERE CONCAT(User, '@', Host) = CURRENT_USER()";
-        let mut statements = vec![format!("ALTER USER {login} PASSWORD EXPIRE DEFAULT ACCOUNT UNLOCK")];
-        if admin.rows(exists, STATEMENT_TIMEOUT).await?.is_empty() {
-            statements = [format!("CREATE USER IF NOT EXISTS {login}")]
-                .into_iter()
-                .chain(grants.clone())
-                .collect();
+
+        let login = &self.login;
+        let is_missing = admin.rows(STORED_ACCOUNT, STATEMENT_TIMEOUT).await?.is_empty();
+        let mut keep_account = Vec::new();
+        if is_missing {
+            keep_account.push(format!("CREATE USER IF NOT EXISTS {login}"));
+            keep_account.extend_from_slice(&self.grants);
+        } else {
+            keep_account.push(format!("ALTER USER {login} PASSWORD EXPIRE DEFAULT ACCOUNT UNLOCK"));
         }
-        // The last is one request, so that an interruption does not leave the backup's password.
-        Ok(vec![
-            keep_plugin,
-            format!("FLUSH LOCAL PRIVILEGES; {}", statements.join("; ")),
-        ])
+
+        // These form one request, so that an interruption does not leave the backup's password.
+        let reload = format!("FLUSH LOCAL PRIVILEGES; {}", keep_account.join("; "));
+        Ok(vec![keep_plugin, reload])
     }
 }
 
 /// Returns the current account as the server has loaded it, in the form of `SHOW CREATE USER`.
 async fn loaded_account(conn: &mut Connection, limit: Duration) -> Result<String, MysqlError> {
     conn.run("SET SESSION print_identified_with_as_hex=ON", limit).await?;
-    Ok(conn
-        .row("SHOW CREATE USER CURRENT_USER()", limit)
-        .await?
-        .first_text()
-        .unwrap_or_default())
+    let row = conn.row("SHOW CREATE USER CURRENT_USER()", limit).await?;
+    Ok(row.first_text().unwrap_or_default())
+}
+
+/// Returns `text` up to the first `separator`, or all of it if there is none.
+fn text_before<'a>(text: &'a str, separator: &str) -> &'a str {
+    text.split_once(separator).map_or(text, |(before, _)| before)
 }
 
 /// Returns whether the grant tables differ from the account that is logged in, as after loading a full dump. They take
 /// effect at the next restart ("When Privilege Changes Take Effect" in the manual). False if they cannot be read.
 pub(crate) async fn has_stale_login(conn: &mut Connection, limit: Duration) -> bool {
-    const STORED: &str = "SELECT plugin, authentication_string AS text, HEX(authentication_string) AS hex \
-         FROM mysql.user WHERE CONCAT(User, '@', Host) = CURRENT_USER()";
-    let compare = async {
-        let login = |rows: Vec<Row>| {
-            rows.first()
-                .map(|row| ["plugin", "hex", "text"].map(|it| row.text_or_empty(it)))
-        };
-        let (stored, loaded) = (
-            login(conn.rows(STORED, limit).await?),
-            loaded_account(conn, limit).await?,
-        );
-        let matches = stored.as_ref().is_some_and(|stored| is_loaded(stored, &loaded));
-        // An ALTER USER may have come in between.
-        Ok::<_, MysqlError>(!matches && stored == login(conn.rows(STORED, limit).await?))
-    };
-    compare.await.unwrap_or(false)
+    stored_login_differs(conn, limit).await.unwrap_or(false)
 }
 
-/// `SHOW CREATE USER` prints a hash as an escaped string if it is printable, and otherwise in hexadecimal.
-fn is_loaded([plugin, hex, text]: &[String; 3], loaded: &str) -> bool {
+async fn stored_login_differs(conn: &mut Connection, limit: Duration) -> Result<bool, MysqlError> {
+    let stored = stored_password(conn, limit).await?;
+    let loaded = loaded_account(conn, limit).await?;
+    if stored.as_ref().is_some_and(|stored| is_loaded(stored, &loaded)) {
+        return Ok(false);
+    }
+
+    // An ALTER USER between the two reads would also explain the difference.
+    let is_unchanged = stored == stored_password(conn, limit).await?;
+    Ok(is_unchanged)
+}
+
+/// An account's password as `mysql.user` has it.
+#[derive(PartialEq)]
+struct StoredPassword {
+    plugin: String,
+    hash_hex: String,
+    hash_text: String,
+}
+
+/// Reads the current account's password. Returns `None` if `mysql.user` lacks the account.
+async fn stored_password(conn: &mut Connection, limit: Duration) -> Result<Option<StoredPassword>, MysqlError> {
+    const STORED: &str = "SELECT plugin, authentication_string AS text, HEX(authentication_string) AS hex \
+         FROM mysql.user WHERE CONCAT(User, '@', Host) = CURRENT_USER()";
+
+    let rows = conn.rows(STORED, limit).await?;
+    Ok(rows.first().map(|row| StoredPassword {
+        plugin: row.text_or_empty("plugin"),
+        hash_hex: row.text_or_empty("hex"),
+        hash_text: row.text_or_empty("text"),
+    }))
+}
+
+/// Returns whether `loaded`, the output of `SHOW CREATE USER`, has the stored plugin and hash.
+fn is_loaded(stored: &StoredPassword, loaded: &str) -> bool {
+    if !loaded.contains(&stored.plugin) {
+        return false;
+    }
+    if stored.hash_hex.is_empty() {
+        return !loaded.contains("' AS ");
+    }
+
+    // MySQL prints a hash as an escaped string if it is printable, and otherwise in hexadecimal.
     let unquoted = |text: &str| text.replace(['\\', '\''], "");
-    let has_hash = match hex.is_empty() {
-        true => !loaded.contains("' AS "),
-        false => loaded.contains(hex) || unquoted(loaded).contains(&unquoted(text)),
-    };
-    has_hash && loaded.contains(plugin)
+    loaded.contains(&stored.hash_hex) || unquoted(loaded).contains(&unquoted(&stored.hash_text))
 }
 
 #[cfg(test)]
@@ -204,7 +240,12 @@ mod tests {
     fn a_hash_is_recognised_in_each_form() {
         let matches = |hex: &str, text: &str, shown: &str| {
             let loaded = format!("CREATE USER `a`@`%` IDENTIFIED WITH 'sha2'{shown} REQUIRE NONE");
-            is_loaded(&["sha2", hex, text].map(str::to_owned), &loaded)
+            let stored = StoredPassword {
+                plugin: "sha2".to_owned(),
+                hash_hex: hex.to_owned(),
+                hash_text: text.to_owned(),
+            };
+            is_loaded(&stored, &loaded)
         };
         assert!(matches("2441", "$A", " AS 0x2441") && matches("", "", ""));
         assert!(matches("00", r#"$A'b"c\d"#, r#" AS '$A\'b\"c\\d'"#) && matches("00", "$A'b", " AS '$A''b'"));

@@ -14,7 +14,7 @@ pub(crate) const CA_FILE: &str = "mysql-ha-ca.pem";
 pub(crate) const ALLOW_REUSE: &str = "PASSWORD HISTORY 0 PASSWORD REUSE INTERVAL 0 DAY";
 
 /// Returns the name of a rotation's `cert` or `key` file. Each rotation has its own, so that mysqld does not load them
-/// before the other members trust them, also not after a restart.
+/// before the other members trust them, not even after a restart.
 pub(crate) fn file_name(rotation: &str, kind: &str) -> String {
     format!("mysql-ha-{rotation}-{kind}.pem")
 }
@@ -29,9 +29,11 @@ pub(crate) async fn use_certificate(server: &Target, rotation: &str) -> Result<S
 pub(crate) async fn use_files(conn: &mut Connection, cert: &str, key: &str) -> Result<String, MysqlError> {
     const SQL: &str = "SELECT @@datadir AS datadir, CONCAT('ssl_ca=', QUOTE(@@ssl_ca), \
          ', ssl_cert=', QUOTE(@@ssl_cert), ', ssl_key=', QUOTE(@@ssl_key)) AS settings";
+
     conn.run(DISABLE_LOGGING, STATEMENT_TIMEOUT).await?;
     let before = conn.row(SQL, STATEMENT_TIMEOUT).await?;
     let datadir = before.text_or_empty("datadir");
+
     let path = |name: &str| literal(&Path::new(&datadir).join(name).to_string_lossy());
     let settings = format!(
         "ssl_ca={}, ssl_cert={}, ssl_key={}",
@@ -40,16 +42,14 @@ pub(crate) async fn use_files(conn: &mut Connection, cert: &str, key: &str) -> R
         path(key)
     );
     conn.run(&format!("SET GLOBAL {settings}"), STATEMENT_TIMEOUT).await?;
+
     if let Err(error) = conn.run("ALTER INSTANCE RELOAD TLS", STATEMENT_TIMEOUT).await {
-        // If this fails too, the next restart restores them.
-        let _ = conn
-            .run(
-                &format!("SET GLOBAL {}", before.text_or_empty("settings")),
-                STATEMENT_TIMEOUT,
-            )
-            .await;
+        // If the rollback fails too, the next restart restores the previous settings.
+        let rollback = format!("SET GLOBAL {}", before.text_or_empty("settings"));
+        let _ = conn.run(&rollback, STATEMENT_TIMEOUT).await;
         return Err(error);
     }
+
     // Persist last, so that mysqld never starts with files that it cannot load.
     conn.run(&format!("SET PERSIST {settings}"), STATEMENT_TIMEOUT).await?;
     Ok(datadir)
@@ -94,10 +94,9 @@ impl Accounts {
     pub(crate) fn keep_only(&self, user: &str, password: &str) -> Option<String> {
         let set = self.alter(user, &format!("IDENTIFIED BY {}", literal(password)))?;
         let discard = self.alter(user, "DISCARD OLD PASSWORD")?;
-        Some(format!(
-            "{discard}, {} {ALLOW_REUSE}",
-            set.strip_prefix("ALTER USER IF EXISTS ")?
-        ))
+
+        let set_clauses = set.strip_prefix("ALTER USER IF EXISTS ")?;
+        Some(format!("{discard}, {set_clauses} {ALLOW_REUSE}"))
     }
 
     /// Returns the statement that makes `user` require TLS, except on the unix socket, which has none.
@@ -106,13 +105,20 @@ impl Accounts {
             .map(|sql| format!("{sql}REQUIRE SSL"))
     }
 
-    fn alter_where(&self, user: &str, clause: &str, has_host: fn(&str) -> bool) -> Option<String> {
-        let own = self.0.iter().filter(|(name, host)| name == user && has_host(host));
-        let list: Vec<String> = own
+    /// Like [`Self::alter`], for only the accounts whose host passes `includes_host`.
+    fn alter_where(&self, user: &str, clause: &str, includes_host: fn(&str) -> bool) -> Option<String> {
+        let clauses: Vec<String> = self
+            .0
+            .iter()
+            .filter(|(name, host)| name == user && includes_host(host))
             .map(|(_, host)| format!("{}@{} {clause}", literal(user), literal(host)))
             .collect();
+        if clauses.is_empty() {
+            return None;
+        }
+
         // An account that a replica lacks must not stop its applier.
-        (!list.is_empty()).then(|| format!("ALTER USER IF EXISTS {}", list.join(", ")))
+        Some(format!("ALTER USER IF EXISTS {}", clauses.join(", ")))
     }
 }
 

@@ -17,13 +17,12 @@ pub(crate) async fn is_empty(conn: &mut LazyConnection, heartbeat: &str) -> Resu
 }
 
 pub(crate) async fn version(conn: &mut LazyConnection) -> Result<String, MysqlError> {
-    Ok(conn
-        .row("SELECT @@version AS version", STATEMENT_TIMEOUT)
-        .await?
-        .text_or_empty("version"))
+    let row = conn.row("SELECT @@version AS version", STATEMENT_TIMEOUT).await?;
+    Ok(row.text_or_empty("version"))
 }
 
-/// Returns the last GTID in the relay log, and the time since its original commit by this server's clock.
+/// Returns the last GTID in the relay log, and the time since its original commit by this server's clock. Returns
+/// `None` if the server reports no such transaction.
 pub(crate) async fn last_received(conn: &mut LazyConnection) -> Result<Option<(String, Duration)>, MysqlError> {
     const SQL: &str = "SELECT gtid, GREATEST(0, TIMESTAMPDIFF(MICROSECOND, at, NOW(6))) AS age FROM (\
          SELECT LAST_QUEUED_TRANSACTION AS gtid, LAST_QUEUED_TRANSACTION_ORIGINAL_COMMIT_TIMESTAMP AS at \
@@ -31,8 +30,12 @@ pub(crate) async fn last_received(conn: &mut LazyConnection) -> Result<Option<(S
          SELECT LAST_APPLIED_TRANSACTION, LAST_APPLIED_TRANSACTION_ORIGINAL_COMMIT_TIMESTAMP \
          FROM performance_schema.replication_applier_status_by_worker) AS seen \
          WHERE gtid <> '' ORDER BY at DESC LIMIT 1";
+
     let rows = conn.rows(SQL, STATEMENT_TIMEOUT).await?;
-    Ok(rows
-        .first()
-        .and_then(|row| Some((row.text("gtid")?, Duration::from_micros(row.number("age")?)))))
+    let Some(row) = rows.first() else {
+        return Ok(None);
+    };
+
+    let age = row.number("age").map(Duration::from_micros);
+    Ok(row.text("gtid").zip(age))
 }

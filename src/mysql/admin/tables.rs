@@ -6,7 +6,7 @@ use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::{Connection, Row, STATEMENT_TIMEOUT, literal};
 use mysql_ha_core::model::rejoin::TableName;
 
-/// A server may have a million tables.
+/// The timeout for listing tables. A server may have a million tables.
 pub(crate) const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What the storage engine means for a clone ("Clone Plugin Limitations" in the manual, and observed on 8.4).
@@ -23,6 +23,18 @@ pub(crate) enum Storage {
     Other,
 }
 
+impl Storage {
+    fn of_engine(engine: &str) -> Self {
+        match engine {
+            "InnoDB" => Self::InnoDb,
+            "MyISAM" | "CSV" => Self::Files,
+            "MEMORY" => Self::Memory,
+            "BLACKHOLE" | "FEDERATED" => Self::Nothing,
+            _ => Self::Other,
+        }
+    }
+}
+
 #[derive(Debug, Clone)]
 pub(crate) struct StoredTable {
     pub name: TableName,
@@ -35,22 +47,18 @@ pub(crate) async fn list(conn: &mut Connection, condition: &str) -> Result<Vec<S
         "SELECT TABLE_SCHEMA, TABLE_NAME, ENGINE FROM information_schema.TABLES WHERE TABLE_TYPE = 'BASE TABLE' \
          AND TABLE_SCHEMA NOT IN ('mysql', 'performance_schema', 'sys') AND {condition} ORDER BY 1, 2"
     );
-    let table = |row: Row| StoredTable {
+
+    let parse_table = |row: Row| StoredTable {
         name: TableName {
             schema: row.text_or_empty("TABLE_SCHEMA"),
             table: row.text_or_empty("TABLE_NAME"),
         },
-        storage: match row.text_or_empty("ENGINE").as_str() {
-            "InnoDB" => Storage::InnoDb,
-            "MyISAM" | "CSV" => Storage::Files,
-            "MEMORY" => Storage::Memory,
-            "BLACKHOLE" | "FEDERATED" => Storage::Nothing,
-            _ => Storage::Other,
-        },
+        storage: Storage::of_engine(&row.text_or_empty("ENGINE")),
     };
-    conn.map_rows(sql.as_bytes(), LIST_TIMEOUT, table).await
+    conn.map_rows(sql.as_bytes(), LIST_TIMEOUT, parse_table).await
 }
 
+/// Returns the table with this name, or `None` if the server has none.
 pub(crate) async fn find(conn: &mut Connection, name: &TableName) -> Result<Option<StoredTable>, MysqlError> {
     let condition = format!(
         "TABLE_SCHEMA = {} AND TABLE_NAME = {}",
@@ -60,7 +68,7 @@ pub(crate) async fn find(conn: &mut Connection, name: &TableName) -> Result<Opti
     Ok(list(conn, &condition).await?.pop())
 }
 
-/// What a look at a table shows.
+/// Whether a table has rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Contents {
     Empty,
@@ -78,24 +86,27 @@ impl StoredTable {
             return Ok(false);
         }
 
-        // Each of these proves that it was opened. DDL resets the first two.
+        // Each of the three queries proves that the table was opened. DDL resets the first two.
         let schema = literal(&self.name.schema);
         let table = literal(&self.name.table);
-        let this = format!("OBJECT_TYPE = 'TABLE' AND OBJECT_SCHEMA = {schema} AND OBJECT_NAME = {table}");
+        let is_this_table = format!("OBJECT_TYPE = 'TABLE' AND OBJECT_SCHEMA = {schema} AND OBJECT_NAME = {table}");
         let sql = format!(
-            "SELECT 1 FROM performance_schema.table_io_waits_summary_by_table WHERE {this} AND COUNT_STAR > 0 \
-             UNION SELECT 1 FROM performance_schema.table_handles WHERE {this} \
+            "SELECT 1 FROM performance_schema.table_io_waits_summary_by_table WHERE {is_this_table} \
+             AND COUNT_STAR > 0 \
+             UNION SELECT 1 FROM performance_schema.table_handles WHERE {is_this_table} \
              UNION SELECT 1 FROM information_schema.TABLES, performance_schema.global_status \
              WHERE TABLE_SCHEMA = {schema} AND TABLE_NAME = {table} AND VARIABLE_NAME = 'Uptime' \
              AND TIMESTAMPDIFF(SECOND, CREATE_TIME, NOW()) BETWEEN 0 AND VARIABLE_VALUE - 2"
         );
-        Ok(conn
+
+        let signs_of_use = conn
             .rows(&sql, STATEMENT_TIMEOUT)
             .await
-            .or_empty_if(MysqlError::is_denied)?
-            .is_empty())
+            .or_empty_if(MysqlError::is_denied)?;
+        Ok(signs_of_use.is_empty())
     }
 
+    /// Tries to read one row, unless the table is known to be empty. A table that has been dropped counts as empty.
     pub(crate) async fn contents(&self, conn: &mut Connection) -> Result<Contents, MysqlError> {
         /// `ER_FILE_NOT_FOUND`.
         const FILE_NOT_FOUND: u16 = 1017;
@@ -103,13 +114,9 @@ impl StoredTable {
         if self.storage == Storage::Nothing || self.is_unopened(conn).await? {
             return Ok(Contents::Empty);
         }
-        match conn
-            .rows(
-                &format!("SELECT 1 FROM {} LIMIT 1", self.name.quoted()),
-                STATEMENT_TIMEOUT,
-            )
-            .await
-        {
+
+        let sql = format!("SELECT 1 FROM {} LIMIT 1", self.name.quoted());
+        match conn.rows(&sql, STATEMENT_TIMEOUT).await {
             Ok(rows) if rows.is_empty() => Ok(Contents::Empty),
             Err(error) if error.is_missing_table() => Ok(Contents::Empty),
             Err(error) if error.code() == Some(FILE_NOT_FOUND) => Ok(Contents::FilesMissing),

@@ -1,7 +1,8 @@
 //! Definitions and accounts.
 //!
 //! `information_schema` says what an object is, where `SHOW CREATE` also shows how it was spelled. No query names a
-//! column with statistics, because MySQL would compute and store them ("INFORMATION_SCHEMA TABLES Table" in the manual).
+//! column with statistics, because MySQL would compute and store them ("INFORMATION_SCHEMA TABLES Table" in the
+//! manual).
 
 use std::collections::BTreeSet;
 
@@ -21,15 +22,19 @@ pub(crate) const SYSTEM_USERS: [&str; 5] = [
 ];
 
 /// The accounts that have `REPLICATION SLAVE`, and no privilege on data, other accounts or the server.
-const ONLY_REPLICATE: &str = "SELECT User, Host FROM mysql.user WHERE Repl_slave_priv = 'Y' AND 'Y' NOT IN (Select_priv, \
-     Insert_priv, Update_priv, Delete_priv, Create_priv, Drop_priv, Alter_priv, Index_priv, Execute_priv, Trigger_priv, \
-     Event_priv, Create_view_priv, Create_routine_priv, Alter_routine_priv, Create_user_priv, Grant_priv, Super_priv, \
-     Reload_priv, Shutdown_priv, Process_priv, File_priv) AND (User, Host) NOT IN (SELECT User, Host FROM mysql.db \
+const ONLY_REPLICATE: &str = "SELECT User, Host FROM mysql.user WHERE Repl_slave_priv = 'Y' \
+     AND 'Y' NOT IN (Select_priv, Insert_priv, Update_priv, Delete_priv, Create_priv, Drop_priv, Alter_priv, \
+     Index_priv, Execute_priv, Trigger_priv, Event_priv, Create_view_priv, Create_routine_priv, Alter_routine_priv, \
+     Create_user_priv, Grant_priv, Super_priv, Reload_priv, Shutdown_priv, Process_priv, File_priv) \
+     AND (User, Host) NOT IN (SELECT User, Host FROM mysql.db \
      UNION SELECT User, Host FROM mysql.tables_priv UNION SELECT User, Host FROM mysql.procs_priv \
      UNION SELECT User, Host FROM mysql.global_grants UNION SELECT TO_User, TO_Host FROM mysql.role_edges)";
 
 /// The [`Object::subject`] of an account's password. That of its options and privileges is empty.
 pub(crate) const PASSWORD: &str = "password";
+
+/// Each query here starts with the three fields of an [`Object`].
+const KEY_COLUMNS: usize = 3;
 
 /// What a key of these queries names.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,53 +48,75 @@ pub(crate) struct Object {
 
 impl Object {
     pub(crate) fn of(key: &Key) -> Self {
-        let [kind, name, subject] = [0, 1, 2].map(|column| String::from_utf8_lossy(&key[column]).into_owned());
-        Self { kind, name, subject }
+        let text = |column: usize| String::from_utf8_lossy(&key[column]).into_owned();
+        Self {
+            kind: text(0),
+            name: text(1),
+            subject: text(2),
+        }
     }
 }
 
+/// Returns the query that lists the schemas with their default collation and encryption.
 pub(crate) fn schemas() -> Query {
     let sql = "SELECT 'schema', SCHEMA_NAME, SCHEMA_NAME, REPLACE(DEFAULT_COLLATION_NAME, 'utf8mb3', 'utf8'), \
          DEFAULT_ENCRYPTION FROM information_schema.SCHEMATA";
     Query {
         statements: vec![sql.to_owned()],
-        key_columns: 3,
+        key_columns: KEY_COLUMNS,
     }
 }
 
-/// Lists the tables of all schemas. The subject of each is its schema.
+/// Returns the query that lists the tables of all schemas. The subject of each is its schema.
 pub(crate) fn tables() -> Query {
     let sql = "SELECT 'table', TABLE_NAME, TABLE_SCHEMA FROM information_schema.TABLES WHERE TABLE_TYPE = 'BASE TABLE'";
     Query {
         statements: vec![sql.to_owned()],
-        key_columns: 3,
+        key_columns: KEY_COLUMNS,
     }
 }
 
-/// Reads the definitions of everything in `schema`.
+/// Returns the query for the definitions of everything in `schema`.
 ///
 /// It leaves out what replication does not keep equal: the next `AUTO_INCREMENT` value, an event's status, and times of
 /// creation. It hides what depends on the version that created a table: the name of `utf8mb3`, and display widths.
 /// MySQL also changes the character set of an expression's literals when it loads a dump (8.0.33 into 8.4.2).
 pub(crate) fn objects(schema: &str) -> Query {
+    let mut templates = table_templates();
+    templates.extend(VIEW_AND_PROGRAM_TEMPLATES.map(str::to_owned));
+
+    let schema = literal(schema);
+    let statements = templates
+        .iter()
+        .map(|sql| sql.replace("@.", "information_schema.").replace('?', &schema))
+        .collect();
+    Query {
+        statements,
+        key_columns: KEY_COLUMNS,
+    }
+}
+
+/// Returns the statements that read the definitions of tables. In them, `@` stands for `information_schema`, and `?`
+/// for the schema's name.
+fn table_templates() -> Vec<String> {
     const TABLE: &str = "'table', TABLE_NAME, TABLE_NAME";
-    let [generated, indexed, checked] = ["GENERATION_EXPRESSION", "EXPRESSION", "CHECK_CLAUSE"].map(|column| {
-        let without = |sql, charset| format!(r"REPLACE({sql}, '_{charset}\\''', '\\''')");
-        ["utf8mb4", "utf8mb3", "utf8", "latin1"]
-            .into_iter()
-            .fold(column.to_owned(), without)
-    });
-    let statements = [
+
+    let generated = without_charset_introducers("GENERATION_EXPRESSION");
+    let indexed = without_charset_introducers("EXPRESSION");
+    let checked = without_charset_introducers("CHECK_CLAUSE");
+
+    vec![
         format!(
             "SELECT {TABLE}, ENGINE, REPLACE(TABLE_COLLATION, 'utf8mb3', 'utf8'), CREATE_OPTIONS, TABLE_COMMENT \
              FROM @.TABLES WHERE TABLE_TYPE = 'BASE TABLE' AND TABLE_SCHEMA = ?"
         ),
         format!(
-            "SELECT {TABLE}, ORDINAL_POSITION, COLUMN_NAME, IS_NULLABLE, COLUMN_DEFAULT, EXTRA, COLUMN_COMMENT, SRS_ID, \
-             {generated}, REPLACE(COLLATION_NAME, 'utf8mb3', 'utf8'), \
+            "SELECT {TABLE}, ORDINAL_POSITION, COLUMN_NAME, IS_NULLABLE, COLUMN_DEFAULT, EXTRA, COLUMN_COMMENT, \
+             SRS_ID, {generated}, REPLACE(COLLATION_NAME, 'utf8mb3', 'utf8'), \
              IF(DATA_TYPE LIKE '%int' OR DATA_TYPE = 'year', DATA_TYPE, COLUMN_TYPE), COLUMN_TYPE LIKE '% unsigned%', \
              IF(COLUMN_TYPE LIKE '% zerofill', COLUMN_TYPE, '') FROM @.COLUMNS WHERE TABLE_SCHEMA = ? \
-             AND TABLE_NAME NOT IN (SELECT /*+ SUBQUERY(MATERIALIZATION) */ TABLE_NAME FROM @.VIEWS WHERE TABLE_SCHEMA = ?)"
+             AND TABLE_NAME NOT IN (SELECT /*+ SUBQUERY(MATERIALIZATION) */ TABLE_NAME \
+             FROM @.VIEWS WHERE TABLE_SCHEMA = ?)"
         ),
         format!(
             "SELECT {TABLE}, INDEX_NAME, SEQ_IN_INDEX, COLUMN_NAME, {indexed}, NON_UNIQUE, COLLATION, SUB_PART, \
@@ -112,34 +139,37 @@ pub(crate) fn objects(schema: &str) -> Query {
              PARTITION_EXPRESSION, SUBPARTITION_EXPRESSION, PARTITION_DESCRIPTION FROM @.PARTITIONS \
              WHERE PARTITION_NAME IS NOT NULL AND TABLE_SCHEMA = ?"
         ),
-        "SELECT 'view', TABLE_NAME, TABLE_NAME, VIEW_DEFINITION, CHECK_OPTION, IS_UPDATABLE, DEFINER, SECURITY_TYPE \
-         FROM @.VIEWS WHERE TABLE_SCHEMA = ?"
-            .to_owned(),
-        // Only the names that the definition lacks. After a dump is loaded, a view on a view may have no listed columns.
-        "SELECT 'view', TABLE_NAME, TABLE_NAME, ORDINAL_POSITION, COLUMN_NAME FROM @.VIEWS JOIN @.COLUMNS \
-         USING (TABLE_SCHEMA, TABLE_NAME) WHERE TABLE_SCHEMA = ? \
-         AND NOT INSTR(CAST(VIEW_DEFINITION AS BINARY), CONCAT(' AS `', REPLACE(COLUMN_NAME, '`', '``'), '`'))"
-            .to_owned(),
-        "SELECT 'trigger', TRIGGER_NAME, EVENT_OBJECT_TABLE, EVENT_MANIPULATION, ACTION_TIMING, ACTION_ORDER, \
-         ACTION_STATEMENT, SQL_MODE, DEFINER FROM @.TRIGGERS WHERE TRIGGER_SCHEMA = ?"
-            .to_owned(),
-        "SELECT LOWER(ROUTINE_TYPE), ROUTINE_NAME, ROUTINE_NAME, ROUTINE_DEFINITION, IS_DETERMINISTIC, SQL_DATA_ACCESS, \
-         SECURITY_TYPE, SQL_MODE, DEFINER, ROUTINE_COMMENT FROM @.ROUTINES WHERE ROUTINE_SCHEMA = ?"
-            .to_owned(),
-        "SELECT LOWER(ROUTINE_TYPE), SPECIFIC_NAME, SPECIFIC_NAME, ORDINAL_POSITION, PARAMETER_MODE, PARAMETER_NAME, \
-         DTD_IDENTIFIER, REPLACE(COLLATION_NAME, 'utf8mb3', 'utf8') FROM @.PARAMETERS WHERE SPECIFIC_SCHEMA = ?"
-            .to_owned(),
-        "SELECT 'event', EVENT_NAME, EVENT_NAME, EVENT_DEFINITION, TIME_ZONE, EXECUTE_AT, INTERVAL_VALUE, \
-         INTERVAL_FIELD, STARTS, ENDS, ON_COMPLETION, SQL_MODE, DEFINER, EVENT_COMMENT FROM @.EVENTS \
-         WHERE EVENT_SCHEMA = ?"
-            .to_owned(),
-    ];
-    let complete = |sql: String| sql.replace("@.", "information_schema.").replace('?', &literal(schema));
-    Query {
-        statements: statements.map(complete).into(),
-        key_columns: 3,
-    }
+    ]
 }
+
+/// Returns SQL for the expression in `column`, without the character sets of its literals, as in `_utf8mb4'a'`.
+fn without_charset_introducers(column: &str) -> String {
+    let mut sql = column.to_owned();
+    for charset in ["utf8mb4", "utf8mb3", "utf8", "latin1"] {
+        sql = format!(r"REPLACE({sql}, '_{charset}\\''', '\\''')");
+    }
+    sql
+}
+
+/// Like [`table_templates`], for views, triggers, routines and events.
+const VIEW_AND_PROGRAM_TEMPLATES: [&str; 6] = [
+    "SELECT 'view', TABLE_NAME, TABLE_NAME, VIEW_DEFINITION, CHECK_OPTION, IS_UPDATABLE, DEFINER, SECURITY_TYPE \
+     FROM @.VIEWS WHERE TABLE_SCHEMA = ?",
+    // Reads only the column names that the definition lacks. After a dump is loaded, a view on a view may have no
+    // listed columns.
+    "SELECT 'view', TABLE_NAME, TABLE_NAME, ORDINAL_POSITION, COLUMN_NAME FROM @.VIEWS JOIN @.COLUMNS \
+     USING (TABLE_SCHEMA, TABLE_NAME) WHERE TABLE_SCHEMA = ? \
+     AND NOT INSTR(CAST(VIEW_DEFINITION AS BINARY), CONCAT(' AS `', REPLACE(COLUMN_NAME, '`', '``'), '`'))",
+    "SELECT 'trigger', TRIGGER_NAME, EVENT_OBJECT_TABLE, EVENT_MANIPULATION, ACTION_TIMING, ACTION_ORDER, \
+     ACTION_STATEMENT, SQL_MODE, DEFINER FROM @.TRIGGERS WHERE TRIGGER_SCHEMA = ?",
+    "SELECT LOWER(ROUTINE_TYPE), ROUTINE_NAME, ROUTINE_NAME, ROUTINE_DEFINITION, IS_DETERMINISTIC, SQL_DATA_ACCESS, \
+     SECURITY_TYPE, SQL_MODE, DEFINER, ROUTINE_COMMENT FROM @.ROUTINES WHERE ROUTINE_SCHEMA = ?",
+    "SELECT LOWER(ROUTINE_TYPE), SPECIFIC_NAME, SPECIFIC_NAME, ORDINAL_POSITION, PARAMETER_MODE, PARAMETER_NAME, \
+     DTD_IDENTIFIER, REPLACE(COLLATION_NAME, 'utf8mb3', 'utf8') FROM @.PARAMETERS WHERE SPECIFIC_SCHEMA = ?",
+    "SELECT 'event', EVENT_NAME, EVENT_NAME, EVENT_DEFINITION, TIME_ZONE, EXECUTE_AT, INTERVAL_VALUE, \
+     INTERVAL_FIELD, STARTS, ENDS, ON_COMPLETION, SQL_MODE, DEFINER, EVENT_COMMENT FROM @.EVENTS \
+     WHERE EVENT_SCHEMA = ?",
+];
 
 /// Reads the accounts with their passwords, privileges and roles. Of the dynamic privileges, it reads only those that
 /// are `known` to every version in the comparison.
@@ -147,33 +177,80 @@ pub(crate) fn objects(schema: &str) -> Query {
 /// It leaves out the `ignored` users, and accounts that can do nothing but replicate. The agent locks those and changes
 /// their passwords on each server separately.
 pub(crate) fn accounts(ignored: &BTreeSet<String>, known: &BTreeSet<String>) -> Query {
-    let list = |names: &BTreeSet<String>| names.iter().map(|name| literal(name)).collect::<Vec<_>>().join(", ");
-    let is_known = format!("PRIV IN ({})", list(known));
-    let tables = [
-        "user",
-        "db",
-        "tables_priv",
-        "columns_priv",
-        "procs_priv",
-        "proxies_priv",
-        "default_roles",
+    let is_known = format!("PRIV IN ({})", literal_list(known));
+    let selects = [
+        AccountSelect::all_of("user"),
+        AccountSelect::all_of("db"),
+        AccountSelect::all_of("tables_priv"),
+        AccountSelect::all_of("columns_priv"),
+        AccountSelect::all_of("procs_priv"),
+        AccountSelect::all_of("proxies_priv"),
+        AccountSelect::all_of("default_roles"),
+        AccountSelect {
+            condition: &is_known,
+            ..AccountSelect::all_of("global_grants")
+        },
+        AccountSelect {
+            prefix: "TO_",
+            ..AccountSelect::all_of("role_edges")
+        },
+        AccountSelect {
+            part: PASSWORD,
+            columns: "authentication_string AS hash",
+            ..AccountSelect::all_of("user")
+        },
     ];
-    let tables = tables.map(|table| (table, "", "TRUE")).into_iter();
-    let select = |(table, prefix, condition), part: &str, columns: &str| {
+
+    Query {
+        statements: selects.iter().map(|select| select.to_sql(ignored)).collect(),
+        key_columns: KEY_COLUMNS,
+    }
+}
+
+/// A `SELECT` from one of the grant tables.
+struct AccountSelect<'a> {
+    table: &'a str,
+    /// The prefix of the table's `User` and `Host` columns.
+    prefix: &'a str,
+    /// The [`Object::subject`] of the rows.
+    part: &'a str,
+    columns: &'a str,
+    condition: &'a str,
+}
+
+impl<'a> AccountSelect<'a> {
+    /// Selects all rows and columns of `table`.
+    fn all_of(table: &'a str) -> Self {
+        Self {
+            table,
+            prefix: "",
+            part: "",
+            columns: "t.*",
+            condition: "TRUE",
+        }
+    }
+
+    /// Returns the statement. It skips the `ignored` users, and the accounts that only replicate.
+    fn to_sql(&self, ignored: &BTreeSet<String>) -> String {
+        let Self {
+            table,
+            prefix,
+            part,
+            columns,
+            condition,
+        } = self;
+
         let account = format!("CONCAT(QUOTE({prefix}User), '@', QUOTE({prefix}Host))");
         format!(
             "SELECT 'account', {account}, '{part}', '{table}', {columns} FROM mysql.{table} t WHERE {condition} \
              AND {prefix}User NOT IN ({}) AND ({prefix}User, {prefix}Host) NOT IN ({ONLY_REPLICATE})",
-            list(ignored)
+            literal_list(ignored)
         )
-    };
-    let tables = tables.chain([("global_grants", "", is_known.as_str()), ("role_edges", "TO_", "TRUE")]);
-    let passwords = select(("user", "", "TRUE"), PASSWORD, "authentication_string AS hash");
-    Query {
-        statements: tables
-            .map(|table| select(table, "", "t.*"))
-            .chain([passwords])
-            .collect(),
-        key_columns: 3,
     }
+}
+
+/// Quotes `names` for an `IN` list.
+fn literal_list(names: &BTreeSet<String>) -> String {
+    let literals: Vec<String> = names.iter().map(|name| literal(name)).collect();
+    literals.join(", ")
 }

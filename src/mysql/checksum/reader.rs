@@ -19,8 +19,8 @@ pub(crate) const PRIVILEGES: [&str; 4] = ["SELECT", "SHOW VIEW", "TRIGGER", "EVE
 /// How long a statement may hold its snapshot and its metadata lock.
 pub(crate) const MAX_STATEMENT_TIME: Duration = Duration::from_secs(10);
 
-/// When a server counts as silent. It has ended the statement itself long before.
-const SILENCE: Duration = Duration::from_secs(30);
+/// How long to wait for a response. A working server ends the statement itself long before that.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Columns of the grant tables that record when and by whom a change was applied. The password is read separately.
 const IGNORED_COLUMNS: [&str; 4] = ["authentication_string", "password_last_changed", "Timestamp", "Grantor"];
@@ -44,6 +44,7 @@ pub(crate) struct Summary {
     pub digest: Option<String>,
 }
 
+/// A connection with the session settings that hashing needs.
 pub(crate) struct Reader(pub(super) Connection);
 
 impl Reader {
@@ -57,72 +58,67 @@ impl Reader {
         if !missing.is_empty() {
             return Ok(Err(missing));
         }
+
         let mut connection = Connection::open(target, STATEMENT_TIMEOUT).await?;
         let settings = format!(
-            "SET SESSION transaction_isolation='READ-COMMITTED', sql_mode='ALLOW_INVALID_DATES', max_execution_time={}, \
-             group_concat_max_len=67108864 /*!80030 , show_gipk_in_create_table_and_information_schema=ON */",
+            "SET SESSION transaction_isolation='READ-COMMITTED', sql_mode='ALLOW_INVALID_DATES', \
+             max_execution_time={}, group_concat_max_len=67108864 \
+             /*!80030 , show_gipk_in_create_table_and_information_schema=ON */",
             MAX_STATEMENT_TIME.as_millis()
         );
         connection.run(&settings, STATEMENT_TIMEOUT).await?;
+
         Ok(Ok(Self(connection)))
     }
 
     pub(crate) async fn server_uuid(&mut self) -> Result<String, MysqlError> {
-        Ok(self.0.state(SILENCE).await?.uuid)
+        Ok(self.0.state(RESPONSE_TIMEOUT).await?.uuid)
     }
 
     /// Returns the names of the privileges that this version has.
     pub(crate) async fn known_privileges(&mut self) -> Result<BTreeSet<String>, MysqlError> {
-        Ok(self
-            .rows("SHOW PRIVILEGES")
-            .await?
-            .iter()
-            .filter_map(Row::first_text)
-            .collect())
+        let names = self.0.first_column("SHOW PRIVILEGES", RESPONSE_TIMEOUT).await?;
+        Ok(names.into_iter().collect())
     }
 
     /// Returns every transaction that is visible here or on a replica. One that is committing may already be either.
     pub(crate) async fn position(&mut self) -> Result<GtidSet, MysqlError> {
-        self.0
-            .gtids(SILENCE)
-            .await
-            .map(|gtids| gtids.executed.union(&gtids.committing))
+        let gtids = self.0.gtids(RESPONSE_TIMEOUT).await?;
+        Ok(gtids.executed.union(&gtids.committing))
     }
 
     /// Waits up to a second for `position`. Returns how many of its transactions are still to be executed.
     pub(crate) async fn catch_up(&mut self, position: &GtidSet) -> Result<u64, MysqlError> {
         let sql = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{position}', 1) AS late");
-        match self.0.row(&sql, SILENCE).await?.is_on("late") {
-            true => Ok(position.subtract(&self.0.gtids(SILENCE).await?.executed).count()),
-            false => Ok(0),
+        let timed_out = self.0.row(&sql, RESPONSE_TIMEOUT).await?.is_on("late");
+        if !timed_out {
+            return Ok(0);
         }
+
+        let executed = self.0.gtids(RESPONSE_TIMEOUT).await?.executed;
+        Ok(position.subtract(&executed).count())
     }
 
+    /// Runs the query's statements, and returns one digest for each key in their results.
     pub(crate) async fn digests(&mut self, query: &Query) -> Result<Digests, MysqlError> {
         let mut digests = Digests::new();
         for sql in &query.statements {
-            let add = |row: Row| {
-                let mut columns = row.columns();
-                let key = columns
-                    .by_ref()
-                    .take(query.key_columns)
-                    .map(|(_, value)| value.unwrap_or_default().to_vec());
-                let (digest, mut hasher) = (digests.entry(key.collect()).or_default(), DefaultHasher::new());
-                columns
-                    .filter(|(name, _)| !IGNORED_COLUMNS.contains(&&**name))
-                    .for_each(|(_, value)| value.hash(&mut hasher));
-                *digest = digest.wrapping_add(hasher.finish());
-            };
-            self.0.map_rows(sql.as_bytes(), SILENCE, add).await?;
+            let add = |row: Row| add_to_digests(&mut digests, &row, query.key_columns);
+            self.0.map_rows(sql.as_bytes(), RESPONSE_TIMEOUT, add).await?;
         }
         Ok(digests)
     }
 
     /// Runs a statement from [`super::table::Table::summary`].
     pub(crate) async fn summary(&mut self, sql: &str) -> Result<Summary, MysqlError> {
-        let row = self.0.row(sql, SILENCE).await?;
+        let row = self.0.row(sql, RESPONSE_TIMEOUT).await?;
+
         // `GROUP_CONCAT` cuts its result with only a warning.
-        let digest = (!self.0.has_warnings()).then(|| row.text_or_empty("digest"));
+        let digest = if self.0.has_warnings() {
+            None
+        } else {
+            Some(row.text_or_empty("digest"))
+        };
         Ok(Summary {
             count: row.number("count").unwrap_or_default(),
             digest,
@@ -131,13 +127,15 @@ impl Reader {
 
     /// Returns the ids of the clients' sessions that have `sql_log_bin` off.
     pub(crate) async fn unlogged_sessions(&mut self) -> Result<Vec<u64>, MysqlError> {
-        unlogged::session_ids(&mut self.0, SILENCE).await
+        unlogged::session_ids(&mut self.0, RESPONSE_TIMEOUT).await
     }
 
     /// Returns whether a table, or else any table of the schema, may have rows.
     pub(crate) async fn has_rows(&mut self, schema: &str, table: Option<&str>) -> Result<bool, MysqlError> {
+        // Without a table, the condition compares the name with itself.
         let name = table.map_or("TABLE_NAME".to_owned(), literal);
         let condition = format!("TABLE_SCHEMA = {} AND TABLE_NAME = {name}", literal(schema));
+
         for table in tables::list(&mut self.0, &condition).await? {
             if table.contents(&mut self.0).await? == Contents::MayHaveRows {
                 return Ok(true);
@@ -159,8 +157,24 @@ impl Reader {
     }
 
     pub(super) async fn rows(&mut self, sql: &str) -> Result<Vec<Row>, MysqlError> {
-        self.0.rows(sql, SILENCE).await
+        self.0.rows(sql, RESPONSE_TIMEOUT).await
     }
+}
+
+/// Adds a row's hash to the digest of its key. The digest is a sum, so the order of the rows does not matter.
+fn add_to_digests(digests: &mut Digests, row: &Row, key_columns: usize) {
+    let mut key = Key::new();
+    let mut hasher = DefaultHasher::new();
+    for (position, (name, value)) in row.columns().enumerate() {
+        if position < key_columns {
+            key.push(value.unwrap_or_default().to_vec());
+        } else if !IGNORED_COLUMNS.contains(&name.as_ref()) {
+            value.hash(&mut hasher);
+        }
+    }
+
+    let digest = digests.entry(key).or_default();
+    *digest = digest.wrapping_add(hasher.finish());
 }
 
 /// Returns whether a statement may have failed only because of concurrent DDL or a lock.

@@ -17,8 +17,10 @@ impl Version {
     /// Reads `8.0.36-28.1`, `9.7.4`, `8.4.0-commercial`.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut numbers = text.split(|c: char| !c.is_ascii_digit()).map(str::parse);
-        let mut next = || numbers.next()?.ok();
-        Some(Self(next()?, next()?, next()?))
+        let major = numbers.next()?.ok()?;
+        let minor = numbers.next()?.ok()?;
+        let patch = numbers.next()?.ok()?;
+        Some(Self(major, minor, patch))
     }
 
     /// Returns the statement that shows the binlog position. 8.2 added the new form, and 8.4 removed the old one.

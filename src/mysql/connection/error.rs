@@ -8,6 +8,7 @@ use mysql_ha_client::driver;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_topology::tls::diagnosis::{self, StrictRejection};
 use mysql_ha_topology::tls::files::Files;
+use tokio::time::timeout;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.message())]
@@ -100,6 +101,7 @@ impl MysqlError {
     pub(crate) fn of_tls(error: &Error, at: &str, host: &str, files: Option<&Files>) -> Option<Self> {
         // ER_SECURE_TRANSPORT_REQUIRED.
         const SECURE_TRANSPORT_REQUIRED: u16 = 3159;
+
         let why = match (error, files) {
             (Error::Server(server), None) if server.code == SECURE_TRANSPORT_REQUIRED => {
                 Message::new(format!("the server requires TLS ({})", server.message)).with_hint("set mysql.tls.ca_file")
@@ -116,6 +118,7 @@ impl MysqlError {
             }
             _ => return None,
         };
+
         Some(Self::Tls {
             at: at.to_owned(),
             why,
@@ -132,12 +135,11 @@ impl MysqlError {
                 let message = "the account does not exist, or its authentication plugin is not loaded".to_owned();
                 Self::AccessDenied { at, message }
             }
-            // A real server sends at most MYSQL_ERRMSG_SIZE bytes.
-            Error::Server(error) => Self::of_server(
-                at,
-                error.code,
-                format!("{:.512}", error.message).replace(char::is_control, " "),
-            ),
+            Error::Server(error) => {
+                // A real server sends at most MYSQL_ERRMSG_SIZE bytes, so cut off anything longer.
+                let message = format!("{:.512}", error.message).replace(char::is_control, " ");
+                Self::of_server(at, error.code, message)
+            }
             Error::Io(IoError::Io(error)) if connecting && matches!(error.kind(), ConnectionRefused | NotFound) => {
                 Self::Refused {
                     at,
@@ -165,6 +167,7 @@ impl MysqlError {
         }
     }
 
+    /// Classifies an error that the server has reported, by its number.
     fn of_server(at: String, code: u16, message: String) -> Self {
         match code {
             // The password has expired. MySQL's message for 1820 does not say so, and both can be localized.
@@ -249,6 +252,20 @@ fn rustls_cause(error: &Error) -> Option<&rustls::Error> {
     }
 }
 
+/// Applies one timeout to work that takes several round trips.
+pub(crate) async fn within<T>(
+    limit: Duration,
+    at: &str,
+    work: impl Future<Output = Result<T, MysqlError>>,
+) -> Result<T, MysqlError> {
+    timeout(limit, work).await.unwrap_or_else(|_| {
+        Err(MysqlError::Timeout {
+            at: at.to_owned(),
+            after: limit,
+        })
+    })
+}
+
 /// Turns an expected error into an empty result.
 pub(crate) trait OrEmpty {
     fn or_empty_if(self, is_expected: fn(&MysqlError) -> bool) -> Self;
@@ -256,13 +273,10 @@ pub(crate) trait OrEmpty {
 
 impl<T: Default> OrEmpty for Result<T, MysqlError> {
     fn or_empty_if(self, is_expected: fn(&MysqlError) -> bool) -> Self {
-        self.or_else(|error| {
-            if is_expected(&error) {
-                Ok(T::default())
-            } else {
-                Err(error)
-            }
-        })
+        match self {
+            Err(error) if is_expected(&error) => Ok(T::default()),
+            other => other,
+        }
     }
 }
 

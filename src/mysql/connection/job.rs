@@ -32,7 +32,10 @@ impl<C: Send + 'static, T: Send + 'static> Job<C, T> {
 
     /// Returns the connection, unless an operation is pending.
     pub(crate) fn idle(&self) -> Option<MutexGuard<'_, C>> {
-        self.connection.try_lock().ok().filter(|_| !self.is_pending())
+        if self.is_pending() {
+            return None;
+        }
+        self.connection.try_lock().ok()
     }
 
     /// Starts `operation`, unless another one is pending.
@@ -40,19 +43,26 @@ impl<C: Send + 'static, T: Send + 'static> Job<C, T> {
     where
         F: Future<Output = T> + Send,
     {
-        if !self.is_pending() {
-            let connection = self.connection.clone();
-            self.running = Some(tokio::spawn(
-                async move { operation(connection.lock_owned().await).await },
-            ));
+        if self.is_pending() {
+            return;
         }
+
+        let connection = self.connection.clone();
+        let task = tokio::spawn(async move {
+            let guard = connection.lock_owned().await;
+            operation(guard).await
+        });
+        self.running = Some(task);
     }
 
-    /// Returns the result of the pending operation if it arrives within `limit`. Cancel safe.
+    /// Waits up to `limit` for the pending operation. Returns `None` if there is none, if it is still running, or if it
+    /// has panicked. Cancel safe.
     pub(crate) async fn result(&mut self, limit: Duration) -> Option<T> {
-        let result = timeout(limit, self.running.as_mut()?).await.ok()?;
+        let task = self.running.as_mut()?;
+        let joined = timeout(limit, task).await.ok()?;
+
         self.running = None;
-        result.ok()
+        joined.ok()
     }
 }
 

@@ -101,22 +101,26 @@ impl From<ControlError> for Message {
 impl From<&ControlError> for ActionError {
     fn from(error: &ControlError) -> Self {
         use MysqlError::{Lost, Timeout};
+
+        let was_not_attempted = matches!(
+            error,
+            ControlError::Blocked { .. }
+                | ControlError::Backup(_)
+                | ControlError::BeingStopped
+                | ControlError::ManuallyFenced
+        );
+        let is_outcome_unknown = matches!(
+            error,
+            ControlError::Mysql {
+                error: Timeout { .. } | Lost { .. },
+                ..
+            }
+        );
+
         Self {
             why: error.message(),
-            touched: !matches!(
-                error,
-                ControlError::Blocked { .. }
-                    | ControlError::Backup(_)
-                    | ControlError::BeingStopped
-                    | ControlError::ManuallyFenced
-            ),
-            may_still_act: matches!(
-                error,
-                ControlError::Mysql {
-                    error: Timeout { .. } | Lost { .. },
-                    ..
-                }
-            ),
+            touched: !was_not_attempted,
+            may_still_act: is_outcome_unknown,
         }
     }
 }

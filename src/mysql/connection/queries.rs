@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use super::dialect::Version;
 use super::error::{MysqlError, OrEmpty};
-use super::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, first_row, gtid_set};
+use super::row::{Row, first_row, gtid_set};
+use super::{Connection, LazyConnection, STATEMENT_TIMEOUT};
 use mysql_ha_core::model::gtid::GtidSet;
 
 const STATE: &str =
@@ -30,13 +31,11 @@ pub struct State {
 
 impl State {
     fn of(row: &Row) -> Self {
-        let (uuid, read_only, super_read_only) = (
-            row.text_or_empty("uuid"),
-            row.is_on("read_only"),
-            row.is_on("super_read_only"),
-        );
+        let read_only = row.is_on("read_only");
+        let super_read_only = row.is_on("super_read_only");
+
         Self {
-            uuid,
+            uuid: row.text_or_empty("uuid"),
             fenced: read_only && super_read_only,
             read_only,
             writable: !read_only && !super_read_only,
@@ -69,9 +68,17 @@ pub(crate) trait Queries {
     /// Returns the server's address, for errors.
     fn address(&self) -> String;
 
+    /// Returns the first column of a query's rows as text. Skips NULLs.
+    async fn first_column(&mut self, sql: &str, limit: Duration) -> Result<Vec<String>, MysqlError> {
+        let rows = self.query(sql, limit).await?;
+        Ok(rows.iter().filter_map(Row::first_text).collect())
+    }
+
     /// Reads the state. It opens no table, so a fence can rely on it.
     async fn state(&mut self, limit: Duration) -> Result<State, MysqlError> {
-        Ok(State::of(&first_row(self.query(STATE, limit).await?, &self.address())?))
+        let rows = self.query(STATE, limit).await?;
+        let row = first_row(rows, &self.address())?;
+        Ok(State::of(&row))
     }
 
     /// Reads the state and the GTIDs in one round trip.
@@ -79,6 +86,7 @@ pub(crate) trait Queries {
         let sql = format!("{STATE}, @@global.gtid_owned AS owned, @@global.gtid_executed AS executed");
         let at = self.address();
         let row = first_row(self.query(&sql, limit).await?, &at)?;
+
         let committing = owned(&row.text_or_empty("owned"), &at)?;
         Ok(Gtids {
             state: State::of(&row),
@@ -97,13 +105,12 @@ pub(crate) trait Queries {
 
     /// Returns the binary log's position and filters, or `None` if nothing is logged. It waits for large commits.
     async fn binary_log_status(&mut self, limit: Duration) -> Result<Option<Row>, MysqlError> {
-        let version = self
-            .query("SELECT @@version", limit)
-            .await?
-            .first()
-            .and_then(Row::first_text);
-        let version = version.as_deref().and_then(Version::parse).unwrap_or(Version::OLDEST);
-        Ok(self.query(version.binary_log_status(), limit).await?.pop())
+        let rows = self.query("SELECT @@version", limit).await?;
+        let version_text = rows.first().and_then(Row::first_text).unwrap_or_default();
+        let version = Version::parse(&version_text).unwrap_or(Version::OLDEST);
+
+        let mut status = self.query(version.binary_log_status(), limit).await?;
+        Ok(status.pop())
     }
 
     /// Kills the sessions with these ids. Ignores those that have ended already.
@@ -133,7 +140,7 @@ impl Queries for LazyConnection {
     }
 
     fn address(&self) -> String {
-        self.target.location.to_string()
+        self.target.location().to_string()
     }
 }
 
@@ -142,21 +149,33 @@ impl Queries for LazyConnection {
 ///
 /// Read it before `gtid_executed`, or a transaction that commits in between is in neither set.
 pub(crate) fn owned(text: &str, at: &str) -> Result<GtidSet, MysqlError> {
-    const UUID: usize = 36;
-    let (mut origin, mut all) = (String::new(), Vec::new());
+    // The UUID, with its tag if any, to which the following numbers belong.
+    let mut origin = String::new();
+    let mut gtids = Vec::new();
+
     for part in text.split(':') {
-        let (number, rest) = part
-            .split_once('#')
-            .map_or((None, part), |(number, rest)| (Some(number), rest));
-        all.extend(number.map(|number| format!("{origin}:{number}")));
-        match rest.len().checked_sub(UUID).and_then(|from| rest.get(from..)) {
-            Some(uuid) if uuid.contains('-') => origin = uuid.to_owned(),
-            // A tag.
-            _ if number.is_none() => origin = format!("{origin}:{rest}"),
-            _ => {}
+        if let Some((number, rest)) = part.split_once('#') {
+            gtids.push(format!("{origin}:{number}"));
+            if let Some(next_uuid) = trailing_uuid(rest) {
+                origin = next_uuid.to_owned();
+            }
+        } else if let Some(uuid) = trailing_uuid(part) {
+            origin = uuid.to_owned();
+        } else {
+            // This part is a tag.
+            origin = format!("{origin}:{part}");
         }
     }
-    gtid_set(&all.join(","), at)
+
+    gtid_set(&gtids.join(","), at)
+}
+
+/// Returns the UUID at the end of `text`, if there is one.
+fn trailing_uuid(text: &str) -> Option<&str> {
+    const UUID_LENGTH: usize = 36;
+
+    let start = text.len().checked_sub(UUID_LENGTH)?;
+    text.get(start..).filter(|tail| tail.contains('-'))
 }
 
 #[cfg(test)]

@@ -4,15 +4,20 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::mysql::connection::error::MysqlError;
-use crate::mysql::connection::{Connection, Row, Target, within};
+use crate::mysql::connection::queries::Queries;
+use crate::mysql::connection::{Connection, Target, within};
 use crate::mysql::replication::channel;
 use crate::mysql::replication::channel_options::{ChannelOptions, offers_tls, parse_account};
+use crate::mysql::sessions::dump_threads;
 use mysql_ha_core::model::facts::DumpThread;
 use mysql_ha_core::model::gtid::GtidSet;
 
-const PLUGINS: &str = "SELECT LOWER(PLUGIN_NAME) AS name, PLUGIN_TYPE AS kind FROM information_schema.PLUGINS WHERE PLUGIN_STATUS = 'ACTIVE'";
+const PLUGINS: &str = "SELECT LOWER(PLUGIN_NAME) AS name, PLUGIN_TYPE AS kind \
+     FROM information_schema.PLUGINS WHERE PLUGIN_STATUS = 'ACTIVE'";
 
 const COMPONENTS: &str = "SELECT SUBSTRING_INDEX(component_urn, '/', -1) FROM mysql.component";
+
+const ACCOUNTS: &str = "SELECT CONCAT(User, '@', Host) FROM mysql.user";
 
 const SUMMARY: &str = "SELECT @@global.event_scheduler AS scheduler, \
      @@global.gtid_executed AS executed, @@global.gtid_purged AS purged, \
@@ -64,36 +69,30 @@ pub struct Setup {
 /// # Errors
 /// Returns the [`MysqlError`] of the login or of the first query that fails.
 pub async fn read(target: &Target, schema: &str, limit: Duration) -> Result<Setup, MysqlError> {
-    let work = async { query(&mut Connection::open(target, limit).await?, schema, limit).await };
+    let work = async {
+        let mut server = Connection::open(target, limit).await?;
+        query(&mut server, schema, limit).await
+    };
     within(limit, &target.location().to_string(), work).await
 }
 
+/// Reads the setup on an open connection. `limit` applies to each statement.
 async fn query(server: &mut Connection, schema: &str, limit: Duration) -> Result<Setup, MysqlError> {
     let channels = channel::read(server, schema, limit).await?;
-    let name = channels.managed.as_ref().map(channel::name);
+    let managed_name = channels.managed.as_ref().map(channel::name);
     let options = ChannelOptions::read(server, channels.managed.as_ref())
         .await?
         .unwrap_or_default();
+
     let summary = server.row(SUMMARY, limit).await?;
     let mut filters = server.rows(FILTERS, limit).await?;
-    filters.retain(|row| row.text("channel") == name);
+    filters.retain(|row| row.text("channel") == managed_name);
+
     let variables = variables(server, limit).await?;
-    let plugins = server.rows(PLUGINS, limit).await?;
-    let plugins = plugins.iter().filter_map(|row| row.text("name").zip(row.text("kind")));
-    // The privilege on `mysql.component` is optional. Most components also show in the names of their variables.
-    let components = server.rows(COMPONENTS, limit).await.unwrap_or_default();
-    let prefixes = variables
-        .keys()
-        .filter_map(|name| Some(format!("component_{}", name.split_once('.')?.0)));
-    let components = components.iter().filter_map(Row::first_text).chain(prefixes);
-    let plugins = plugins
-        .chain(components.map(|name| (name, "COMPONENT".to_owned())))
-        .collect();
-    let accounts = server
-        .rows("SELECT CONCAT(User, '@', Host) FROM mysql.user", limit)
-        .await
-        .ok();
+    let plugins = plugins_and_components(server, &variables, limit).await?;
+    let accounts = server.first_column(ACCOUNTS, limit).await.ok();
     let applier = options.get("PRIVILEGE_CHECKS_USER").and_then(parse_account);
+
     Ok(Setup {
         event_scheduler: summary.is_on("scheduler"),
         has_events: summary.is_on("has_events"),
@@ -102,15 +101,44 @@ async fn query(server: &mut Connection, schema: &str, limit: Duration) -> Result
         pinned_key: !options.uses_tls() && options.get("SOURCE_PUBLIC_KEY_PATH").is_some(),
         auto_failover: summary.is_on("auto_failover"),
         applier_account: applier.map(|(user, host)| format!("{user}@{host}")),
-        accounts: accounts.map(|rows| rows.iter().filter_map(Row::first_text).collect()),
+        accounts,
         channel_filters: filters.iter().map(|row| row.text_or_empty("rule")).collect(),
         extra_channels: channels.extra,
-        binlog_clients: crate::mysql::sessions::dump_threads::read(server, limit).await?,
+        binlog_clients: dump_threads::read(server, limit).await?,
         executed: summary.gtids("executed", server.at())?,
         purged: summary.gtids("purged", server.at())?,
         variables,
         plugins,
     })
+}
+
+/// Reads [`Setup::plugins`]. `variables` are the server's global variables.
+async fn plugins_and_components(
+    server: &mut Connection,
+    variables: &BTreeMap<String, String>,
+    limit: Duration,
+) -> Result<BTreeMap<String, String>, MysqlError> {
+    let mut kinds = BTreeMap::new();
+    for plugin in server.rows(PLUGINS, limit).await? {
+        if let Some(name) = plugin.text("name")
+            && let Some(kind) = plugin.text("kind")
+        {
+            kinds.insert(name, kind);
+        }
+    }
+
+    // The privilege on `mysql.component` is optional. Most components also show in the names of their variables.
+    let mut components = server.first_column(COMPONENTS, limit).await.unwrap_or_default();
+    for variable in variables.keys() {
+        if let Some((prefix, _)) = variable.split_once('.') {
+            components.push(format!("component_{prefix}"));
+        }
+    }
+
+    for name in components {
+        kinds.insert(name, "COMPONENT".to_owned());
+    }
+    Ok(kinds)
 }
 
 /// Reads all global variables, and the status `innodb_redo_log_enabled`. Values may be secret.
@@ -119,21 +147,17 @@ pub(crate) async fn variables(
     server: &mut Connection,
     limit: Duration,
 ) -> Result<BTreeMap<String, String>, MysqlError> {
-    let mut rows = server.rows("SHOW GLOBAL VARIABLES", limit).await?;
-    rows.extend(
-        server
-            .rows("SHOW GLOBAL STATUS LIKE 'Innodb_redo_log_enabled'", limit)
-            .await?,
-    );
+    let globals = server.rows("SHOW GLOBAL VARIABLES", limit).await?;
+    let redo_log = server
+        .rows("SHOW GLOBAL STATUS LIKE 'Innodb_redo_log_enabled'", limit)
+        .await?;
     // Without access to the table, the current value stands.
-    rows.extend(server.rows(NEXT_START, limit).await.unwrap_or_default());
-    Ok(rows
-        .iter()
-        .map(|row| {
-            (
-                row.text_or_empty("Variable_name").to_lowercase(),
-                row.lossy_text("Value"),
-            )
-        })
-        .collect())
+    let persisted = server.rows(NEXT_START, limit).await.unwrap_or_default();
+
+    let mut variables = BTreeMap::new();
+    for row in globals.iter().chain(&redo_log).chain(&persisted) {
+        let name = row.text_or_empty("Variable_name").to_lowercase();
+        variables.insert(name, row.lossy_text("Value"));
+    }
+    Ok(variables)
 }

@@ -33,22 +33,31 @@ pub(super) struct Diagnosis {
     pub(super) disk_full: bool,
 }
 
-/// Takes a sample. `limit` applies to each statement.
-pub(super) async fn read(conn: &mut LazyConnection, diagnose: bool, limit: Duration) -> Result<Activity, MysqlError> {
+/// How much a sample includes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Detail {
+    LogBytesOnly,
+    WithDiagnosis,
+}
+
+/// Takes a sample of the server's activity. `limit` applies to each statement.
+pub(super) async fn read(conn: &mut LazyConnection, detail: Detail, limit: Duration) -> Result<Activity, MysqlError> {
     let row = conn.row(LOG_BYTES, limit).await?;
     let bytes = |column| row.number(column).unwrap_or(0);
     let logs = LogBytes {
         binlog: bytes("binlog_bytes"),
         redo: bytes("redo_bytes"),
     };
-    if !diagnose {
+    if detail == Detail::LogBytesOnly {
         return Ok(Activity { logs, diagnosis: None });
     }
+
     let disk_full = conn.rows(DISK_FULL, limit).await.is_ok_and(|rows| !rows.is_empty());
     let sessions = match blockers::active_sessions(conn, limit).await {
         Err(error) if error.is_lock_wait() => return Err(error),
         sessions => sessions,
     };
+
     Ok(Activity {
         logs,
         diagnosis: Some(Diagnosis { sessions, disk_full }),

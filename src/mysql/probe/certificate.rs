@@ -20,8 +20,8 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
-use crate::mysql::connection::LazyConnection;
 use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::{LazyConnection, Row};
 use mysql_ha_core::model::message::Message;
 
 /// The largest certificate or key file that is read.
@@ -48,21 +48,25 @@ pub(crate) struct Validity {
 }
 
 impl Validity {
-    /// Returns that of the first certificate in `pem`.
+    /// Returns the validity of the first certificate in `pem`, or `None` if it cannot be parsed.
     pub(crate) fn of_pem(pem: &str) -> Option<Self> {
         parse(pem).first().map(Self::of)
     }
 
     fn of(certificate: &Certificate) -> Self {
         let validity = certificate.tbs_certificate().validity();
-        let [not_before, not_after] =
-            [validity.not_before, validity.not_after].map(|time| time.to_unix_duration().as_secs().cast_signed());
-        Self { not_after, not_before }
+        Self {
+            not_after: validity.not_after.to_unix_duration().as_secs().cast_signed(),
+            not_before: validity.not_before.to_unix_duration().as_secs().cast_signed(),
+        }
     }
 
-    /// Tools such as cert-manager and Certbot renew when a third of the lifetime is left.
+    /// Returns whether the certificate should have been renewed by `now`. Tools such as cert-manager and Certbot renew
+    /// when a third of the lifetime is left.
     fn is_overdue(self, now: i64) -> bool {
-        self.not_after - now < NOTICE.min((self.not_after - self.not_before) / 4)
+        let lifetime = self.not_after - self.not_before;
+        let remaining = self.not_after - now;
+        remaining < NOTICE.min(lifetime / 4)
     }
 }
 
@@ -70,56 +74,66 @@ impl Validity {
 #[derive(Debug)]
 pub(crate) struct Loaded {
     own: Validity,
-    /// That of the CA above it which expires first, if the files have one.
+    /// The validity of the issuing CA that expires first, if the files have one.
     issuer: Option<Validity>,
-    /// `ssl_ca`, `ssl_cert` and `ssl_key`.
-    paths: [Option<PathBuf>; 3],
+    /// The loaded `ssl_ca`, if any.
+    ca_file: Option<PathBuf>,
+    /// The loaded `ssl_cert`, if any.
+    cert_file: Option<PathBuf>,
+    /// The loaded `ssl_key`, if any.
+    key_file: Option<PathBuf>,
     /// Somebody has changed these variables, and a reload would apply that.
     is_reconfigured: bool,
 }
 
 impl Loaded {
-    /// Returns `None` if TLS is off or the query fails.
+    /// Asks mysqld which certificate it has loaded. Returns `None` if TLS is off or the query fails.
     pub(crate) async fn read(conn: &mut LazyConnection, limit: Duration) -> Option<Self> {
         let row = conn.row(SQL, limit).await.ok()?;
-        let time = |column| {
-            row.number("not_after")
-                .map(|_| row.number(column).unwrap_or(0).cast_signed())
-        };
         let own = Validity {
-            not_before: time("not_before")?,
-            not_after: time("not_after")?,
+            not_before: row.number("not_before").unwrap_or(0).cast_signed(),
+            not_after: row.number("not_after")?.cast_signed(),
         };
-        let names = ["ca", "cert", "key"].map(|it| (row.text_or_empty(&format!("loaded_{it}")), row.text_or_empty(it)));
-        let is_reconfigured = names.iter().any(|(loaded, configured)| loaded != configured);
-        let datadir = PathBuf::from(row.text_or_empty("datadir"));
-        let paths = names.map(|(name, _)| (!name.is_empty()).then(|| datadir.join(name)));
-        let issuer = first_to_expire(&contents(&paths[1]).await, &contents(&paths[0]).await);
+        let is_reconfigured = row.text_or_empty("loaded_ca") != row.text_or_empty("ca")
+            || row.text_or_empty("loaded_cert") != row.text_or_empty("cert")
+            || row.text_or_empty("loaded_key") != row.text_or_empty("key");
+
+        let ca_file = file_path(&row, "loaded_ca");
+        let cert_file = file_path(&row, "loaded_cert");
+        let key_file = file_path(&row, "loaded_key");
+        let issuer = first_to_expire(&contents(&cert_file).await, &contents(&ca_file).await);
+
         Some(Self {
             own,
             issuer,
-            paths,
+            ca_file,
+            cert_file,
+            key_file,
             is_reconfigured,
         })
     }
 
     /// Returns the Unix time from which clients reject it.
     pub(crate) fn expiry(&self) -> i64 {
-        self.own
-            .not_after
-            .min(self.issuer.map_or(i64::MAX, |issuer| issuer.not_after))
+        match self.issuer {
+            Some(issuer) => self.own.not_after.min(issuer.not_after),
+            None => self.own.not_after,
+        }
     }
 
-    /// Reports a certificate or CA that should have been renewed by now.
+    /// Reports a certificate or CA that should have been renewed by now. Of two, it reports the first to expire.
     pub(crate) fn overdue(&self, now: i64) -> Option<Message> {
-        let all = [
-            (Some(self.own), "mysqld's certificate"),
-            (self.issuer, "the CA of mysqld's certificate"),
-        ];
-        let overdue = all
-            .into_iter()
-            .filter_map(|(it, what)| Some((it.filter(|it| it.is_overdue(now))?, what)));
-        let (Validity { not_after, .. }, what) = overdue.min()?;
+        let mut overdue = Vec::new();
+        if self.own.is_overdue(now) {
+            overdue.push((self.own, "mysqld's certificate"));
+        }
+        if let Some(issuer) = self.issuer
+            && issuer.is_overdue(now)
+        {
+            overdue.push((issuer, "the CA of mysqld's certificate"));
+        }
+        let (Validity { not_after, .. }, what) = overdue.into_iter().min()?;
+
         let hint = "renew it; for a certificate from 'init --tls', run 'mysql-ha-agent rotate'";
         let state = if not_after < now { "expired" } else { "expires" };
         Some(Message::new(format!("{what} {state} at {}", date(not_after))).with_hint(hint))
@@ -127,20 +141,17 @@ impl Loaded {
 
     /// Identifies the present versions of the files. A change of permissions counts too.
     async fn versions(&self) -> Versions {
-        let paths = self.paths.clone();
-        let version = |path: Option<PathBuf>| path?.metadata().ok().map(|it| (it.ctime(), it.ctime_nsec(), it.ino()));
-        tokio::task::spawn_blocking(move || paths.map(version))
-            .await
-            .unwrap_or_default()
+        let paths = [self.ca_file.clone(), self.cert_file.clone(), self.key_file.clone()];
+        let read_versions = move || paths.map(|path| path.as_deref().and_then(FileVersion::of));
+        tokio::task::spawn_blocking(read_versions).await.unwrap_or_default()
     }
 
     /// Checks the certificate file as the other members would. `trusted` is `mysql.tls`.
     async fn check_file(&self, trusted: Option<Files>, host: &str) -> Result<(), Message> {
-        let pem = contents(&self.paths[1]).await;
-        let (validity, now) = (
-            Validity::of_pem(&pem).ok_or("it cannot be read as PEM")?,
-            Timestamp::now().as_second(),
-        );
+        let pem = contents(&self.cert_file).await;
+        let validity = Validity::of_pem(&pem).ok_or("it cannot be read as PEM")?;
+
+        let now = Timestamp::now().as_second();
         if !(validity.not_before..=validity.not_after).contains(&now) {
             return Err(Message::new(format!(
                 "it is valid from {} to {}",
@@ -148,26 +159,83 @@ impl Loaded {
                 date(validity.not_after)
             )));
         }
+
         let Some(files) = trusted else { return Ok(()) };
-        let ca = files.current().await?;
-        verify(&pem, &ca.ca, host)
+        let material = files.current().await?;
+        verify(&pem, &material.ca, host)
             .map_err(|error| Message::new(format!("mysql.tls.ca_file does not verify it for {host}: {error}")))
+    }
+
+    /// Returns the warning that mysqld does not use the changed files, because of `why`.
+    fn not_renewed(&self, why: Message) -> Message {
+        let file = self.cert_file.clone().unwrap_or_default();
+        let subject = format!("mysqld keeps its certificate instead of the changed {}", file.display());
+        why.context(subject)
+            .with_hint("correct the files before mysqld restarts")
     }
 }
 
-/// The time of the last change and the inode, for each of [`Loaded::paths`] that exists.
-type Versions = [Option<(i64, i64, u64)>; 3];
+/// Returns the path of the file that a column of [`SQL`] names, or `None` if the column is empty.
+fn file_path(row: &Row, column: &str) -> Option<PathBuf> {
+    let name = row.text_or_empty(column);
+    if name.is_empty() {
+        return None;
+    }
+    Some(Path::new(&row.text_or_empty("datadir")).join(name))
+}
+
+/// The versions of the CA, certificate and key files, for those that exist.
+type Versions = [Option<FileVersion>; 3];
+
+/// The metadata that shows whether a file has changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct FileVersion {
+    /// The Unix time of the last change.
+    changed_at: i64,
+    nanoseconds: i64,
+    inode: u64,
+}
+
+impl FileVersion {
+    fn of(path: &Path) -> Option<Self> {
+        let metadata = path.metadata().ok()?;
+        Some(Self {
+            changed_at: metadata.ctime(),
+            nanoseconds: metadata.ctime_nsec(),
+            inode: metadata.ino(),
+        })
+    }
+}
+
+/// An attempt by mysqld to load its TLS files.
+#[derive(Debug)]
+struct LoadAttempt {
+    versions: Versions,
+    /// Why mysqld refused the files, if it did.
+    refusal: Option<Message>,
+}
+
+impl LoadAttempt {
+    /// Infers what mysqld loaded when it `started`. If a file has changed since then, the versions are left unknown.
+    fn at_startup(current: Versions, started: i64) -> Self {
+        let is_unchanged = current.iter().flatten().all(|file| file.changed_at < started);
+        Self {
+            versions: if is_unchanged { current } else { Versions::default() },
+            refusal: None,
+        }
+    }
+}
 
 /// Makes one mysqld process load its files when they change.
 #[derive(Debug, Default)]
 pub(crate) struct Renewal {
-    /// The files that mysqld has last read, and why it refused them, if it did.
-    last: Option<(Versions, Result<(), Message>)>,
+    /// The latest attempt. `None` until mysqld's start time is known.
+    last: Option<LoadAttempt>,
 }
 
 impl Renewal {
-    /// Returns whether changed files were loaded now. `trusted` is `mysql.tls`, `host` that of `mysql.advertise`, and
-    /// `limit` applies to each statement.
+    /// Makes mysqld load its files if they have changed, and returns whether it did. `trusted` is `mysql.tls`, `host`
+    /// is the host of `mysql.advertise`, and `limit` applies to each statement.
     ///
     /// # Errors
     /// Why mysqld keeps the previous certificate.
@@ -184,59 +252,69 @@ impl Renewal {
             let Ok(started) = start_time(conn, limit).await else {
                 return Ok(false);
             };
-            let is_unchanged = versions.iter().flatten().all(|(changed, ..)| *changed < started);
-            self.last = Some((if is_unchanged { versions } else { Versions::default() }, Ok(())));
+            self.last = Some(LoadAttempt::at_startup(versions, started));
         }
-        let refused = |why: &Message| {
-            let file = loaded.paths[1].clone().unwrap_or_default();
-            let subject = format!("mysqld keeps its certificate instead of the changed {}", file.display());
-            why.clone()
-                .context(subject)
-                .with_hint("correct the files before mysqld restarts")
-        };
-        match &self.last {
-            _ if loaded.is_reconfigured => return Ok(false),
-            Some((last, result)) if *last == versions => return result.as_ref().map(|()| false).map_err(refused),
-            _ => loaded.check_file(trusted, host).await.map_err(|why| refused(&why))?,
+
+        if loaded.is_reconfigured {
+            return Ok(false);
         }
-        let result = match reload(conn, limit).await {
+        if let Some(last) = &self.last
+            && last.versions == versions
+        {
+            return match &last.refusal {
+                Some(why) => Err(loaded.not_renewed(why.clone())),
+                None => Ok(false),
+            };
+        }
+
+        if let Err(why) = loaded.check_file(trusted, host).await {
+            return Err(loaded.not_renewed(why));
+        }
+
+        let refusal = match reload(conn, limit).await {
+            Ok(()) => None,
+            // Such an error says nothing about the files, so the next call tries again.
             Err(error) if error.code().is_none() || error.is_connection_broken() => return Ok(false),
-            result => result.map_err(Message::from),
+            Err(error) => Some(error.message()),
         };
-        self.last = Some((versions, result.clone()));
-        result.map(|()| true).map_err(|why| refused(&why))
+        self.last = Some(LoadAttempt {
+            versions,
+            refusal: refusal.clone(),
+        });
+
+        match refusal {
+            Some(why) => Err(loaded.not_renewed(why)),
+            None => Ok(true),
+        }
     }
 }
 
+/// Returns the Unix time at which mysqld started.
 async fn start_time(conn: &mut LazyConnection, limit: Duration) -> Result<i64, MysqlError> {
     let now = Timestamp::now().as_second();
-    let uptime = conn
-        .row("SHOW GLOBAL STATUS LIKE 'Uptime'", limit)
-        .await?
-        .number("Value")
-        .unwrap_or(0);
+    let row = conn.row("SHOW GLOBAL STATUS LIKE 'Uptime'", limit).await?;
+    let uptime = row.number("Value").unwrap_or(0);
     Ok(now - uptime.cast_signed())
 }
 
-/// The statement is not logged, and works under `super_read_only`.
+/// Makes mysqld read its TLS files again. The statement is not logged, and works under `super_read_only`.
 async fn reload(conn: &mut LazyConnection, limit: Duration) -> Result<(), MysqlError> {
-    conn.open(limit)
-        .await?
-        .run("ALTER INSTANCE RELOAD TLS", limit)
-        .await
-        .map(drop)
+    let connection = conn.open(limit).await?;
+    connection.run("ALTER INSTANCE RELOAD TLS", limit).await
 }
 
 fn date(time: i64) -> Timestamp {
     Timestamp::from_second(time).unwrap_or(Timestamp::MAX)
 }
 
+/// Returns the certificates in `pem` in DER form, up to the first malformed one.
 fn chain(pem: &str) -> Vec<CertificateDer<'static>> {
     CertificateDer::pem_slice_iter(pem.as_bytes())
         .map_while(Result::ok)
         .collect()
 }
 
+/// Parses the certificates in `pem`, up to the first malformed one.
 fn parse(pem: &str) -> Vec<Certificate> {
     chain(pem)
         .iter()
@@ -247,41 +325,48 @@ fn parse(pem: &str) -> Vec<Certificate> {
 /// Returns the validity of the CA that expires first, among those above the first certificate of `chain`. During a
 /// change of the CA, `roots` has another one, perhaps with the same name.
 fn first_to_expire(chain: &str, roots: &str) -> Option<Validity> {
-    let (chain, roots) = (parse(chain), parse(roots));
-    let issuer = chain.last()?.tbs_certificate().issuer();
-    let root = roots
+    let chain = parse(chain);
+    let root_name = chain.last()?.tbs_certificate().issuer();
+    let longest_valid_root = parse(roots)
         .iter()
-        .filter(|root| root.tbs_certificate().subject() == issuer)
+        .filter(|root| root.tbs_certificate().subject() == root_name)
         .map(Validity::of)
         .max();
-    chain[1..].iter().map(Validity::of).chain(root).min()
+
+    let intermediates = chain[1..].iter().map(Validity::of);
+    intermediates.chain(longest_valid_root).min()
 }
 
+/// Verifies the chain in `pem` as a client would that trusts `ca` and connects to `host`.
 fn verify(pem: &str, ca: &str, host: &str) -> Result<(), Box<dyn std::error::Error>> {
-    let (mut roots, provider) = (
-        rustls::RootCertStore::empty(),
-        rustls::crypto::aws_lc_rs::default_provider(),
-    );
+    let mut roots = rustls::RootCertStore::empty();
     roots.add_parsable_certificates(chain(ca));
+    let provider = rustls::crypto::aws_lc_rs::default_provider();
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(provider)).build()?;
-    let (chain, name) = (chain(pem), ServerName::try_from(host.trim_matches(['[', ']']))?);
-    let (own, intermediates) = chain.split_first().ok_or("no certificate")?;
-    Ok(verifier
-        .verify_server_cert(own, intermediates, &name, &[], UnixTime::now())
-        .map(drop)?)
+
+    let name = ServerName::try_from(host.trim_matches(['[', ']']))?;
+    let chain = chain(pem);
+    let (leaf, intermediates) = chain.split_first().ok_or("no certificate")?;
+
+    verifier.verify_server_cert(leaf, intermediates, &name, &[], UnixTime::now())?;
+    Ok(())
 }
 
+/// Returns a PEM file's text, or an empty string if there is no readable file.
 async fn contents(path: &Option<PathBuf>) -> String {
     let Some(path) = path else { return String::new() };
     read_pem(path).await.unwrap_or_default()
 }
 
-/// Reads a file that mysqld names. It may be a FIFO or a device.
+/// Reads a file that mysqld names. Returns `None` if it is unreadable or not a regular file, such as a FIFO.
 pub(super) async fn read_pem(path: &Path) -> Option<String> {
     let path = path.to_owned();
     let read = move || {
+        if !path.is_file() {
+            return None;
+        }
+
         let flags = OFlags::NONBLOCK.bits().cast_signed();
-        path.is_file().then_some(())?;
         let file = std::fs::File::options()
             .read(true)
             .custom_flags(flags)

@@ -12,24 +12,27 @@
 //!
 //! Any commit counts, because those queued behind it only show `waiting for handler commit`.
 //!
-//! A heartbeat that is rejected, or waits for a lock, never gets to its commit. The clients' commits then take its place.
+//! A heartbeat that is rejected, or waits for a lock, never gets to its commit. The clients' commits then take its
+//! place.
 
 mod activity;
 pub(crate) mod certificate;
+mod classify;
 pub(crate) mod rehearsal;
 
 use std::time::Duration;
 
 use super::actions::heartbeats;
-use super::connection::error::{MysqlError, code};
+use super::connection::error::MysqlError;
 use super::connection::job::Job;
 use super::connection::{LazyConnection, Target, identifier, literal, within};
 use super::facts::{self, Reading};
-use super::fencing::containment::READ_ONLY;
-use super::sessions::blockers::{self, Session, benign_explanation};
+use super::sessions::blockers::{self, Session};
+use super::sessions::dump_threads;
 use crate::mysql::sessions::unlogged::DISABLE_LOGGING;
 use crate::os::clock;
-use activity::{Activity, Diagnosis};
+use activity::{Activity, Detail, Diagnosis};
+use classify::{Cause, cause, is_answer, is_storage_error, refusal, with_holders, write_error_outcome};
 use mysql_ha_core::health::detector::Outcome;
 use mysql_ha_core::health::write_progress::WriteProgress;
 use mysql_ha_core::model::facts::{DumpThread, ServerFacts, ack_senders};
@@ -46,10 +49,6 @@ const READ_LIMIT: Duration = Duration::from_secs(60);
 const LOGIN_PROBES: u32 = 3;
 /// The liveness query. It opens no table and takes no lock.
 const PING: &str = "DO 1";
-/// The explanation for a lock wait timeout or deadlock.
-const ROW_LOCK: &str = "a lock on the heartbeat row or table";
-/// The explanation while a fence's statement is pending.
-const FENCE: &str = "a fence is waiting to make the server read-only";
 
 /// The explanation while a lock hides the process list. A stored program can lock tables that its definer may not use.
 const MONITOR_LOCK: &str = "a client's lock on performance_schema";
@@ -109,7 +108,7 @@ pub struct Prober {
     local: Job<LazyConnection, Result<(), MysqlError>>,
     /// The latest facts and when they were requested.
     facts: Option<(ServerFacts, Moment)>,
-    /// Received during the current probe.
+    /// The diagnosis that has arrived during the current probe.
     diagnosis: Option<Diagnosis>,
     /// A lock kept the monitor from reading during the current probe.
     monitor_is_locked: bool,
@@ -125,6 +124,7 @@ pub struct Prober {
     unlogged: bool,
 }
 
+/// The connection on which a probe reads the facts.
 #[derive(Debug)]
 struct FactReader {
     conn: LazyConnection,
@@ -133,25 +133,35 @@ struct FactReader {
 }
 
 impl FactReader {
+    /// Reads the facts, and returns them with the time of the request. Switches to the admin address if the server has
+    /// no connection left.
     async fn read(&mut self, incarnation: &str, limit: Duration) -> Result<(Reading, Moment), MysqlError> {
         let requested_at = clock::now();
         let was_open = self.conn.id().is_some();
         let mut reading = self.read_once(incarnation, limit).await;
+
         // A killed idle connection says nothing about the server's health.
         if was_open && matches!(reading, Err(MysqlError::Lost { .. })) {
             reading = self.read_once(incarnation, limit).await;
         }
-        if let (Err(MysqlError::TooManyConnections { .. }), Some(admin)) = (&reading, &self.admin) {
+
+        if matches!(reading, Err(MysqlError::TooManyConnections { .. }))
+            && let Some(admin) = &self.admin
+        {
             self.conn = LazyConnection::new(admin.clone());
             reading = self.read_once(incarnation, limit).await;
         }
+
         Ok((reading?, requested_at))
     }
 
     async fn read_once(&mut self, incarnation: &str, limit: Duration) -> Result<Reading, MysqlError> {
         let connection = self.conn.open(limit * LOGIN_PROBES).await?;
-        let (at, total) = (connection.at().to_owned(), READ_LIMIT.max(limit));
-        within(total, &at, self.facts.query(connection, incarnation, total, limit / 4)).await
+
+        let at = connection.at().to_owned();
+        let total = READ_LIMIT.max(limit);
+        let lock_wait = limit / 4;
+        within(total, &at, self.facts.query(connection, incarnation, total, lock_wait)).await
     }
 
     /// Returns the executed GTIDs that have the server's own UUID. The whole set can be large.
@@ -162,33 +172,53 @@ impl FactReader {
         row.text("executed")?.parse().ok()
     }
 
-    /// Returns the number of acknowledgements that every commit waits for and the connected replicas, if known.
-    async fn ack_state(&mut self, limit: Duration) -> Option<(u32, Vec<DumpThread>)> {
+    /// Reads who must and who can acknowledge. Returns `None` if that is unknown, or if commits do not wait.
+    async fn ack_state(&mut self, limit: Duration) -> Option<AckState> {
         let connection = self.conn.open(limit).await.ok()?;
-        let threads = super::sessions::dump_threads::read(connection, limit).await.ok()?;
-        Some((self.facts.semi_sync(connection, limit).await?.waits_for_any()?, threads))
+        let dump_threads = dump_threads::read(connection, limit).await.ok()?;
+        let semi_sync = self.facts.semi_sync(connection, limit).await?;
+
+        Some(AckState {
+            ack_count: semi_sync.waits_for_any()?,
+            dump_threads,
+        })
     }
 }
 
+/// The semi-sync state of a primary.
+struct AckState {
+    /// The number of acknowledgements that every commit waits for.
+    ack_count: u32,
+    dump_threads: Vec<DumpThread>,
+}
+
+/// The result of a probe's concurrent reads.
+enum ReadResult {
+    /// The server's state, and when it was requested.
+    Read(Reading, Moment),
+    /// The server is alive, but its facts could not be read.
+    NoFacts(MysqlError),
+    /// The server has answered none of the reads.
+    NoAnswer(MysqlError),
+}
+
+/// Runs a write that goes to the binary log. `login` is the timeout for connecting.
 async fn write_logged(conn: &mut LazyConnection, sql: &str, login: Duration) -> Result<(), MysqlError> {
     let was_open = conn.id().is_some();
-    match heartbeats::open(conn, login, WRITE_TIMEOUT)
-        .await?
-        .run(sql, WRITE_TIMEOUT)
-        .await
-    {
+    let connection = heartbeats::open(conn, login, WRITE_TIMEOUT).await?;
+
+    match connection.run(sql, WRITE_TIMEOUT).await {
         // The connection was killed, which is not a server failure. Reconnect at once.
         Err(MysqlError::Lost { .. }) if was_open => {
-            heartbeats::open(conn, login, WRITE_TIMEOUT)
-                .await?
-                .run(sql, WRITE_TIMEOUT)
-                .await
+            let connection = heartbeats::open(conn, login, WRITE_TIMEOUT).await?;
+            connection.run(sql, WRITE_TIMEOUT).await
         }
         other => other,
     }
 }
 
-/// Never reconnects between the two statements, because the new session would log the write.
+/// Runs a write that bypasses the binary log. Never reconnects between the two statements, because the new session
+/// would log the write.
 async fn write_unlogged(conn: &mut LazyConnection, sql: &str, login: Duration) -> Result<(), MysqlError> {
     let connection = conn.open(login).await?;
     connection.run(DISABLE_LOGGING, login).await?;
@@ -204,6 +234,7 @@ impl Prober {
             admin: admin.clone(),
             facts: facts::Reader::new(&schema),
         };
+
         Self {
             incarnation: String::new(),
             liveness: Job::new(connection()),
@@ -229,56 +260,59 @@ impl Prober {
     /// Probes once, waiting up to `limit` for each step. Writes the heartbeat if `beat` is given.
     pub async fn probe(&mut self, beat: Option<&Beat>, incarnation: &str, limit: Duration) -> ProbeResult {
         if self.incarnation != incarnation {
-            let fresh = Self::new(self.target.clone(), self.admin.clone(), self.schema.clone());
-            *self = Self {
-                incarnation: incarnation.to_owned(),
-                sequence: self.sequence,
-                ..fresh
-            };
+            self.reset_for(incarnation);
         }
+
         let started = clock::now();
-        let (facts, error) = match self.read(limit).await {
-            Err(error) => return Outcome::Failure { why: error.message() }.into(),
-            Ok(Ok((Reading::Unsupported(why), _))) => {
+        let mut facts = None;
+        let mut facts_error = None;
+        match self.read(limit).await {
+            ReadResult::NoAnswer(error) => return Outcome::Failure { why: error.message() }.into(),
+            ReadResult::NoFacts(error) => {
+                if let Some(refused) = refusal(&error) {
+                    return refused.into();
+                }
+                facts_error = Some(error);
+            }
+            ReadResult::Read(Reading::Unsupported(why), _) => {
                 return ProbeResult {
                     unsupported: Some(why),
                     ..Outcome::Success.into()
                 };
             }
-            Ok(Ok((Reading::Facts(facts), requested_at))) => (Some((*facts, requested_at)), None),
-            Ok(Err(error)) => match refusal(&error) {
-                Some(refused) => return refused.into(),
-                None => (None, Some(error)),
-            },
-        };
-        if let Some((facts, requested_at)) = &facts {
-            self.progress.record_executed(facts.executed.count());
-            self.facts = Some((facts.clone(), *requested_at));
+            ReadResult::Read(Reading::Facts(fresh), requested_at) => {
+                self.progress.record_executed(fresh.executed.count());
+                facts = Some((*fresh, requested_at));
+                self.facts = facts.clone();
+            }
         }
+
         if let Some(beat) = beat {
             self.send_heartbeat(beat, started, limit);
         } else if facts.is_some() {
             self.keep_heartbeat_connected(limit / 4).await;
         }
-        let writing = self.heartbeat.is_pending();
-        let (outcome, heartbeat) = if writing {
-            self.await_heartbeat(limit).await
-        } else {
-            (Outcome::Success, None)
-        };
-        let outcome = match (outcome, error) {
-            (Outcome::Stalled { .. }, _) if self.monitor_is_locked => Outcome::Blocked {
-                by: Message::new(MONITOR_LOCK).with_hint("see docs/reference/security.md#database-accounts"),
-            },
-            (Outcome::Success, Some(error)) => self.without_facts(&error, writing),
-            (outcome, _) => outcome,
-        };
-        let outcome = if beat.is_some() {
-            self.with_clients_commits(outcome, limit).await
-        } else {
-            outcome
-        };
-        let outcome = self.apply_progress(outcome);
+
+        let mut outcome = Outcome::Success;
+        let mut heartbeat = None;
+        let is_writing = self.heartbeat.is_pending();
+        if is_writing {
+            match self.heartbeat.result(limit).await {
+                Some(Ok(commit_time)) => {
+                    self.commit_time = Some(commit_time);
+                    heartbeat = self.confirm_heartbeat(limit).await;
+                }
+                Some(Err(error)) => outcome = write_error_outcome(&error),
+                None => outcome = self.diagnose_wait(limit).await,
+            }
+        }
+
+        outcome = self.with_read_problems(outcome, facts_error, is_writing);
+        if beat.is_some() {
+            outcome = self.with_clients_commits(outcome, limit).await;
+        }
+        outcome = self.apply_progress(outcome);
+
         ProbeResult {
             unacknowledged: self.unacknowledged.take(),
             commit_time: self.commit_time.take(),
@@ -290,13 +324,43 @@ impl Prober {
         }
     }
 
-    /// Judges the server by its clients' commits, if the heartbeat has not got as far as its own.
+    /// Starts afresh for a new mysqld process. Only the heartbeat's sequence number carries over.
+    fn reset_for(&mut self, incarnation: &str) {
+        let fresh = Self::new(self.target.clone(), self.admin.clone(), self.schema.clone());
+        *self = Self {
+            incarnation: incarnation.to_owned(),
+            sequence: self.sequence,
+            ..fresh
+        };
+    }
+
+    /// Adjusts the heartbeat's outcome for a locked process list or missing facts. `was_writing` means that a
+    /// heartbeat was in flight.
+    fn with_read_problems(&self, outcome: Outcome, facts_error: Option<MysqlError>, was_writing: bool) -> Outcome {
+        if matches!(outcome, Outcome::Stalled { .. }) && self.monitor_is_locked {
+            return Outcome::Blocked {
+                by: Message::new(MONITOR_LOCK).with_hint("see docs/reference/security.md#database-accounts"),
+            };
+        }
+
+        if matches!(outcome, Outcome::Success)
+            && let Some(error) = facts_error
+        {
+            return self.without_facts(&error, was_writing);
+        }
+
+        outcome
+    }
+
+    /// Looks for stuck commits of clients, if the heartbeat has not reached its own commit. Returns `outcome` unchanged
+    /// if there are none.
     async fn with_clients_commits(&mut self, outcome: Outcome, limit: Duration) -> Outcome {
-        let is_judged = matches!(
+        let is_already_unhealthy = matches!(
             outcome,
             Outcome::Failure { .. } | Outcome::Stalled { .. } | Outcome::Slow { .. }
         );
-        if is_judged || self.commit_time.is_some() || self.unacknowledged.is_some() {
+        let heartbeat_reached_commit = self.commit_time.is_some() || self.unacknowledged.is_some();
+        if is_already_unhealthy || heartbeat_reached_commit {
             return outcome;
         }
 
@@ -306,7 +370,7 @@ impl Prober {
         let stuck = sessions
             .iter()
             .filter(|session| session.is_committing() && session.is_long_blocker());
-        let Some(seconds) = stuck.map(|session| session.seconds).max() else {
+        let Some(longest_wait) = stuck.map(|session| session.seconds).max() else {
             return outcome;
         };
 
@@ -316,80 +380,94 @@ impl Prober {
             };
         }
 
-        // A statement's time includes its work before the commit.
+        // A statement's time includes its work before the commit, so it proves no wait while the server progresses.
         if self.progress.has_advanced() {
             return outcome;
         }
-        self.unacknowledged = Some(clock::now() - Duration::from_secs(seconds));
+
+        self.unacknowledged = Some(clock::now() - Duration::from_secs(longest_wait));
         Outcome::Blocked {
             by: blockers::describe_ack_wait(&sessions),
         }
     }
 
-    /// Runs the three reads and returns the facts. The outer error means that none of them was answered.
-    async fn read(&mut self, limit: Duration) -> Result<Result<(Reading, Moment), MysqlError>, MysqlError> {
+    /// Runs the liveness query, reads the facts and samples the activity, all concurrently.
+    async fn read(&mut self, limit: Duration) -> ReadResult {
+        self.diagnosis = None;
+        self.monitor_is_locked = false;
+
         let incarnation = self.incarnation.clone();
-        (self.diagnosis, self.monitor_is_locked) = (None, false);
         self.reader
             .start(move |mut reader| async move { reader.read(&incarnation, limit).await });
         self.liveness.start(move |mut conn| async move {
-            conn.open(limit * LOGIN_PROBES)
-                .await?
-                .run(PING, READ_LIMIT.max(limit))
-                .await
+            let connection = conn.open(limit * LOGIN_PROBES).await?;
+            connection.run(PING, READ_LIMIT.max(limit)).await
         });
-        self.start_monitor(false, limit);
+        self.start_monitor(Detail::LogBytesOnly, limit);
+
         let (ping, reading, activity) = tokio::join!(
             self.liveness.result(limit),
             self.reader.result(limit),
             self.monitor.result(limit)
         );
-        let alive = is_answer(ping.as_ref()) || is_answer(reading.as_ref()) || is_answer(activity.as_ref());
+        let is_alive = is_answer(ping.as_ref()) || is_answer(reading.as_ref()) || is_answer(activity.as_ref());
         if let Some(activity) = activity {
-            let _ = self.record(activity);
+            let _ = self.record_activity(activity);
         }
-        match reading.unwrap_or_else(|| {
-            Err(MysqlError::Timeout {
-                at: self.target.location().to_string(),
-                after: limit,
-            })
-        }) {
-            Err(error) if !alive => Err(error),
-            reading => Ok(reading),
+
+        let error = match reading {
+            Some(Ok((reading, requested_at))) => return ReadResult::Read(reading, requested_at),
+            Some(Err(error)) => error,
+            None => self.target.timeout_error(limit),
+        };
+        if is_alive {
+            ReadResult::NoFacts(error)
+        } else {
+            ReadResult::NoAnswer(error)
         }
     }
 
-    fn start_monitor(&mut self, diagnose: bool, limit: Duration) {
+    /// Starts to sample the server's activity, unless a sample is pending.
+    fn start_monitor(&mut self, detail: Detail, limit: Duration) {
         self.monitor.start(move |mut conn| async move {
             conn.open(limit * LOGIN_PROBES).await?;
-            activity::read(&mut conn, diagnose, READ_LIMIT.max(limit)).await
+            activity::read(&mut conn, detail, READ_LIMIT.max(limit)).await
         });
     }
 
-    fn record(&mut self, activity: Result<Activity, MysqlError>) -> Result<(), MysqlError> {
-        let activity = activity.inspect_err(|error| self.monitor_is_locked |= error.is_lock_wait())?;
+    /// Stores a sample. If sampling has failed, notes whether a lock was the cause, and returns the error.
+    fn record_activity(&mut self, activity: Result<Activity, MysqlError>) -> Result<(), MysqlError> {
+        if activity.as_ref().is_err_and(MysqlError::is_lock_wait) {
+            self.monitor_is_locked = true;
+        }
+        let activity = activity?;
+
         self.progress.record_logs(activity.logs, clock::now());
         self.diagnosis = activity.diagnosis;
         Ok(())
     }
 
-    /// Returns the outcome for a server whose only problem is that its facts are missing.
+    /// Returns the outcome for a server whose only problem is that its facts are missing. `committed` means that a
+    /// heartbeat write has returned during this probe.
     fn without_facts(&self, error: &MysqlError, committed: bool) -> Outcome {
         let why = error.message().context("cannot read the server's state");
-        match &self.facts {
-            // Such a server cannot vote, so it must not count as healthy indefinitely.
-            Some((_, requested_at)) if !committed && clock::now().since(*requested_at) > READ_LIMIT => {
-                Outcome::Refused {
-                    why,
-                    login_denied: false,
-                }
-            }
-            None if !error.is_unanswered() => Outcome::Refused {
+        let has_answered = !error.is_unanswered();
+
+        // A server without facts cannot vote, so it must not count as healthy indefinitely.
+        let counts_as_refusal = match &self.facts {
+            Some((_, requested_at)) => !committed && clock::now().since(*requested_at) > READ_LIMIT,
+            None => has_answered,
+        };
+
+        if counts_as_refusal {
+            Outcome::Refused {
                 why,
                 login_denied: false,
-            },
-            _ if committed || !error.is_unanswered() => Outcome::Slow { why },
-            _ => Outcome::Stalled { why },
+            }
+        } else if committed || has_answered {
+            Outcome::Slow { why }
+        } else {
+            Outcome::Stalled { why }
         }
     }
 
@@ -399,8 +477,10 @@ impl Prober {
             self.progress.reset();
             return outcome;
         };
+
         // The error log does not say whether the full disk is one that commits need.
-        if !self.progress.has_advanced() && self.diagnosis.as_ref().is_some_and(|diagnosis| diagnosis.disk_full) {
+        let is_disk_full = self.diagnosis.as_ref().is_some_and(|diagnosis| diagnosis.disk_full);
+        if is_disk_full && !self.progress.has_advanced() {
             Outcome::Failure {
                 why: why.context("mysqld reports a full disk"),
             }
@@ -419,18 +499,22 @@ impl Prober {
         if self.heartbeat.is_pending() || !facts.heartbeat_table || !facts.writable() {
             return;
         }
+
+        // `executed` is used as the watermark at `sent`, so a heartbeat based on older facts is backdated.
+        let has_fresh_facts = *requested_at >= started;
+        let sent = if has_fresh_facts {
+            clock::now()
+        } else {
+            self.in_flight.sent.max(*requested_at)
+        };
         self.in_flight = Heartbeat {
-            // `executed` is used as the watermark at `sent`, so a heartbeat based on older facts is backdated.
-            sent: if *requested_at >= started {
-                clock::now()
-            } else {
-                self.in_flight.sent.max(*requested_at)
-            },
+            sent,
             executed: facts.executed.clone(),
             epoch: beat.epoch,
             acknowledged_by: facts.semi_sync.waits_for_any(),
             ack_senders: ack_senders(&facts.dump_threads),
         };
+
         self.sequence += 1;
         let sql = format!(
             "{} (server_uuid, name, epoch, sequence, written_at) VALUES ({}, {}, {}, {}, UTC_TIMESTAMP(6))",
@@ -440,6 +524,7 @@ impl Prober {
             beat.epoch,
             self.sequence
         );
+
         self.heartbeat.start(move |mut conn| async move {
             let sent = clock::now();
             write_logged(&mut conn, &sql, limit * LOGIN_PROBES).await?;
@@ -455,41 +540,32 @@ impl Prober {
         }
     }
 
-    async fn await_heartbeat(&mut self, limit: Duration) -> (Outcome, Option<Heartbeat>) {
-        match self.heartbeat.result(limit).await {
-            Some(Ok(took)) => {
-                self.commit_time = Some(took);
-                (Outcome::Success, self.confirm_heartbeat(limit).await)
-            }
-            Some(Err(error)) => (write_error_outcome(&error), None),
-            None => (self.diagnose_wait(limit).await, None),
-        }
-    }
-
     /// Checks that the heartbeat has extended the GTID history, and that semi-sync was not switched off meanwhile.
-    /// `None` if it proves nothing.
+    /// Returns the confirmed heartbeat, or `None` if it proves nothing.
     async fn confirm_heartbeat(&mut self, limit: Duration) -> Option<Heartbeat> {
         let mut reader = self.reader.idle()?;
         let mut heartbeat = self.in_flight.clone();
         let (facts, _) = self.facts.as_ref()?;
-        let before =
-            GtidSet::all_of(&facts.server_uuid).intersection(&heartbeat.executed.of_server(&facts.server_uuid));
+
+        let own_executed = heartbeat.executed.of_server(&facts.server_uuid);
+        let before = GtidSet::all_of(&facts.server_uuid).intersection(&own_executed);
         let after = reader.own_gtids(limit).await?;
+
         // A filtered heartbeat is reported as such, and the clients' commits are still logged.
         self.unlogged = after == before && facts.heartbeat_not_logged.is_none();
         if self.unlogged || !after.contains(&before) {
             return None;
         }
+
         if let Some(count_before) = heartbeat.acknowledged_by {
-            let Some((count_after, threads)) = reader.ack_state(limit).await else {
-                return Some(Heartbeat {
-                    acknowledged_by: None,
-                    ..heartbeat
-                });
+            let Some(current) = reader.ack_state(limit).await else {
+                heartbeat.acknowledged_by = None;
+                return Some(heartbeat);
             };
-            heartbeat.acknowledged_by = Some(count_before.min(count_after));
-            heartbeat.ack_senders.extend(ack_senders(&threads));
+            heartbeat.acknowledged_by = Some(count_before.min(current.ack_count));
+            heartbeat.ack_senders.extend(ack_senders(&current.dump_threads));
         }
+
         // Connect in advance: logins may hang once commits are waiting.
         if let Some(mut conn) = self.local.idle() {
             let _ = conn.open(limit).await;
@@ -504,16 +580,14 @@ impl Prober {
 
     /// Returns the process list. If it is late, the list that arrived earlier in this probe is used.
     async fn sessions(&mut self, limit: Duration) -> Result<Vec<Session>, MysqlError> {
-        self.start_monitor(true, limit);
+        self.start_monitor(Detail::WithDiagnosis, limit);
         if let Some(activity) = self.monitor.result(limit).await {
-            self.record(activity)?;
+            self.record_activity(activity)?;
         }
+
         match &self.diagnosis {
             Some(diagnosis) => diagnosis.sessions.clone(),
-            None => Err(MysqlError::Timeout {
-                at: self.target.location().to_string(),
-                after: limit,
-            }),
+            None => Err(self.target.timeout_error(limit)),
         }
     }
 
@@ -523,9 +597,8 @@ impl Prober {
             Ok(sessions) => sessions,
             // Without a process list, test the storage engine with a write that needs no replica.
             Err(error @ MysqlError::NoProcessList { .. }) => {
-                return self
-                    .probe_engine(Message::new(blockers::NO_ACKNOWLEDGEMENT).and(error), limit)
-                    .await;
+                let no_acknowledgement = Message::new(blockers::NO_ACKNOWLEDGEMENT).and(error);
+                return self.probe_engine(no_acknowledgement, limit).await;
             }
             Err(error) => {
                 let why = error
@@ -534,6 +607,7 @@ impl Prober {
                 return refusal(&error).unwrap_or(Outcome::Stalled { why });
             }
         };
+
         match cause(&sessions, &self.replace_into("heartbeat")) {
             Cause::Lock(by) => Outcome::Blocked {
                 by: with_holders(by, &sessions),
@@ -552,6 +626,7 @@ impl Prober {
         let sql = format!("{replace} (id, written_at) VALUES (1, UTC_TIMESTAMP(6))");
         self.local
             .start(move |mut conn| async move { write_unlogged(&mut conn, &sql, limit).await });
+
         match self.local.result(limit).await {
             Some(Err(error)) if is_storage_error(&error) => Outcome::Failure {
                 why: error.message().context("writes fail"),
@@ -561,171 +636,25 @@ impl Prober {
                 self.unacknowledged = Some(self.in_flight.sent);
                 Outcome::Blocked { by: no_acknowledgement }
             }
-            None => {
-                let sessions = match self.sessions(limit).await {
-                    // A backup may hold a lock, which must not cause a failover.
-                    Err(error @ MysqlError::NoProcessList { .. }) => return Outcome::Blocked { by: error.message() },
-                    sessions => sessions.unwrap_or_default(),
-                };
-                match cause(&sessions, &replace) {
-                    Cause::Lock(by) => Outcome::Blocked {
-                        by: with_holders(by, &sessions),
-                    },
-                    _ => Outcome::Stalled {
-                        why: "writes are stalled, even those that bypass semi-sync".into(),
-                    },
-                }
-            }
-        }
-    }
-}
-
-/// Why a probe write is blocked, according to the process list.
-#[derive(Debug, PartialEq, Eq)]
-enum Cause {
-    /// Another session holds a lock.
-    Lock(&'static str),
-    /// An acknowledgement is missing, for this write or for one before it.
-    Acknowledgement,
-    /// No benign cause was found. Contains the session's state.
-    Server(String),
-}
-
-fn cause(sessions: &[Session], prefix: &str) -> Cause {
-    let own_session = sessions
-        .iter()
-        .find(|session| session.agent_statement.starts_with(prefix));
-    let own_state = own_session.map_or("not in the process list", |session| session.state.as_str());
-    let is_fenced = sessions.iter().any(|session| session.agent_statement == READ_ONLY);
-    match benign_explanation(own_state) {
-        Some(_) if is_fenced && own_session.is_some_and(Session::waits_for_read_lock) => Cause::Lock(FENCE),
-        Some(lock) if !own_session.is_some_and(Session::waits_for_ack) => Cause::Lock(lock),
-        _ if sessions.iter().any(Session::waits_for_ack) => Cause::Acknowledgement,
-        _ => Cause::Server(own_state.to_owned()),
-    }
-}
-
-/// Appends the lock holders to the description of a lock.
-fn with_holders(by: &str, sessions: &[Session]) -> Message {
-    match blockers::describe_holders(sessions).as_str() {
-        "" => Message::new(by),
-        holders => Message::new(holders).context(by),
-    }
-}
-
-/// Whether the error reports full or broken storage. Other errors, such as a shortage of memory, can be caused by load.
-fn is_storage_error(error: &MysqlError) -> bool {
-    // EE_WRITE, ER_DISK_FULL, ER_ERROR_ON_WRITE, ER_GET_ERRNO, ER_RECORD_FILE_FULL, ER_ERROR_DURING_COMMIT,
-    // ER_BINLOG_LOGGING_IMPOSSIBLE, ER_INNODB_READ_ONLY, ER_INNODB_FORCED_RECOVERY, ER_DISK_FULL_NOWAIT.
-    matches!(
-        error.code(),
-        Some(3 | 1021 | 1026 | 1030 | 1114 | 1180 | 1598 | 1874 | 1881 | 3675)
-    )
-}
-
-/// Whether the server has answered. An error message is an answer too.
-fn is_answer<T>(result: Option<&Result<T, MysqlError>>) -> bool {
-    result.is_some_and(|result| !result.as_ref().is_err_and(MysqlError::is_unanswered))
-}
-
-/// Returns the outcome for a server that denies the agent access. That never causes a failover.
-fn refusal(error: &MysqlError) -> Option<Outcome> {
-    let why = match error {
-        MysqlError::AccessDenied { .. } | MysqlError::TooManyConnections { .. } | MysqlError::Tls { .. } => {
-            error.message()
-        }
-        _ if error.is_denied() => error
-            .message()
-            .with_hint("grant the privileges in packaging/grants.sql"),
-        _ => return None,
-    };
-    Some(Outcome::Refused {
-        why,
-        login_denied: matches!(error, MysqlError::AccessDenied { .. }),
-    })
-}
-
-/// Classifies a failed heartbeat write.
-fn write_error_outcome(error: &MysqlError) -> Outcome {
-    let why = error.message().context("cannot write the heartbeat");
-    match error {
-        // The server became read-only. The controller learns that from the facts.
-        MysqlError::ReadOnly { .. } => Outcome::Success,
-        // The connection was killed, but the server responds. The next probe reconnects.
-        MysqlError::Lost { .. } => Outcome::Success,
-        // The query was killed, or the table was dropped, which the next facts will show.
-        _ if error.code() == Some(code::INTERRUPTED) || error.is_missing_table() => Outcome::Success,
-        _ if error.is_lock_wait() => Outcome::Blocked { by: ROW_LOCK.into() },
-        _ if is_storage_error(error) => Outcome::Failure { why },
-        _ if error.is_unanswered() => Outcome::Stalled { why },
-        // A successor would usually give the same answer, as it does for a read-only schema or a trigger.
-        _ => refusal(error).unwrap_or(Outcome::Rejected { why }),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const HEARTBEAT_SQL: &str = "REPLACE INTO `mysql_ha`.heartbeat";
-
-    fn session(statement: &str, state: &str) -> Session {
-        Session {
-            state: state.into(),
-            agent_statement: statement.into(),
-            ..Session::default()
+            None => self.diagnose_unlogged_wait(&replace, limit).await,
         }
     }
 
-    #[test]
-    fn earlier_commit_waiting_for_an_ack_explains_the_wait() {
-        let sessions = [
-            session("COMMIT", "Waiting for semi-sync ACK from replica"),
-            session(HEARTBEAT_SQL, "waiting for handler commit"),
-        ];
-        assert!(matches!(cause(&sessions, HEARTBEAT_SQL), Cause::Acknowledgement));
-    }
-
-    #[test]
-    fn own_lock_wait_takes_precedence_over_ack_waits() {
-        let sessions = [
-            session("COMMIT", "Waiting for semi-sync ACK from replica"),
-            session(HEARTBEAT_SQL, "Waiting for global read lock"),
-        ];
-        assert!(matches!(cause(&sessions, HEARTBEAT_SQL), Cause::Lock(_)));
-    }
-
-    #[test]
-    fn lock_waits_of_others_do_not_explain_the_wait() {
-        let sessions = [
-            session("INSERT", "Waiting for table metadata lock"),
-            session(HEARTBEAT_SQL, "waiting for handler commit"),
-        ];
-        assert_eq!(
-            cause(&sessions, HEARTBEAT_SQL),
-            Cause::Server("waiting for handler commit".into())
-        );
-    }
-
-    #[test]
-    fn full_disk_is_an_engine_failure_but_a_missing_privilege_is_not() {
-        let server = |code| MysqlError::Server {
-            at: "s".into(),
-            code,
-            message: "x".into(),
+    /// Explains an unlogged write that has not finished. `prefix` is the start of its statement.
+    async fn diagnose_unlogged_wait(&mut self, prefix: &str, limit: Duration) -> Outcome {
+        let sessions = match self.sessions(limit).await {
+            // A backup may hold a lock, which must not cause a failover.
+            Err(error @ MysqlError::NoProcessList { .. }) => return Outcome::Blocked { by: error.message() },
+            sessions => sessions.unwrap_or_default(),
         };
-        assert!(
-            is_storage_error(&server(1114)) && matches!(write_error_outcome(&server(1114)), Outcome::Failure { .. })
-        );
-        // Out of memory, too many concurrent transactions, a read-only schema, a trigger's SIGNAL, a code of the future.
-        for code in [1041, 1637, 3989, 1644, 60_000] {
-            assert!(matches!(write_error_outcome(&server(code)), Outcome::Rejected { .. }));
-        }
-        for code in [1142, 1227] {
-            assert!(
-                !is_storage_error(&server(code))
-                    && matches!(write_error_outcome(&server(code)), Outcome::Refused { .. })
-            );
+
+        match cause(&sessions, prefix) {
+            Cause::Lock(by) => Outcome::Blocked {
+                by: with_holders(by, &sessions),
+            },
+            _ => Outcome::Stalled {
+                why: "writes are stalled, even those that bypass semi-sync".into(),
+            },
         }
     }
 }

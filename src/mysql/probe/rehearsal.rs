@@ -1,4 +1,4 @@
-//! Does toward another member what the IO thread would do after a failover, short of reading the binary log.
+//! Rehearses a failover: logs in to another member as the IO thread would, but does not read its binary log.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,10 +8,10 @@ use mysql_ha_topology::tls::diagnosis::StrictRejection;
 use mysql_ha_topology::tls::files::Material;
 
 use super::certificate::read_pem;
-use crate::mysql::admin::grants;
+use crate::mysql::admin::grants::{self, Grants};
 use crate::mysql::connection::error::{MysqlError, code};
 use crate::mysql::connection::queries::Queries;
-use crate::mysql::connection::{LazyConnection, Target, ssl_options};
+use crate::mysql::connection::{LazyConnection, Row, Target, ssl_options};
 use crate::mysql::replication::channel;
 use crate::mysql::replication::channel_options::ChannelOptions;
 use mysql_ha_core::model::message::Message;
@@ -51,38 +51,23 @@ impl LocalServer {
              @@global.binlog_error_action AS error_action, \
              @@global.require_secure_transport AS requires_tls, @@global.replica_compressed_protocol AS zlib, \
              @@global.server_id AS server_id";
+
         let grants = grants::of_session(conn, limit).await?;
         let counters = conn.rows(ACCOUNT_CHANGES, limit).await?;
         let changes: u64 = counters.iter().filter_map(|row| row.number("Value")).sum();
+
         let connection = conn.open(limit).await?;
         let row = connection.row(SQL, limit).await?;
         let status = channel::read(connection, schema, limit).await?.managed;
         let options = ChannelOptions::read(connection, status.as_ref()).await?;
-        // Such a channel can change its source only with an empty relay log.
-        let must_drain = status.is_some_and(|row| !row.is_on("Auto_Position") && row.number("SQL_Delay") > Some(0));
-        // The statement waits for large commits, so it runs only where the log can have stopped.
-        let is_unlogged =
-            row.text_or_empty("error_action") == "IGNORE_ERROR" && connection.binary_log_status(limit).await?.is_none();
-        let lacking: Vec<&str> = ROLE_CHANGE
-            .into_iter()
-            .filter(|name| !grants.has(name) && !grants.has("SUPER"))
-            .collect();
-        // The agent's sessions override these defaults, but those of replication and of applications do not.
-        let obstacle = if is_unlogged {
+
+        // Reading the log's status waits for large commits, so do it only where the log can have stopped.
+        let ignores_log_errors = row.text_or_empty("error_action") == "IGNORE_ERROR";
+        let has_log_stopped = ignores_log_errors && connection.binary_log_status(limit).await?.is_none();
+        let obstacle = if has_log_stopped {
             Some(Message::new("its binary log has stopped").with_hint("see MySQL's error log, then restart mysqld"))
-        } else if row.is_on("read_only") {
-            Some(Message::new("transaction_read_only is ON").with_hint("turn it off"))
-        } else if row.number("server_id") == Some(0) {
-            Some(Message::new("server_id is 0").with_hint("set a unique one"))
-        } else if row.is_on("no_rows") {
-            Some(Message::new("sql_select_limit is 0").with_hint("set it to DEFAULT"))
-        } else if must_drain {
-            Some(Message::new("it has a delay without auto-positioning").with_hint("set SOURCE_AUTO_POSITION=1"))
-        } else if !lacking.is_empty() {
-            let text = format!("the agent's account lacks {}", lacking.join(", "));
-            Some(Message::new(text).with_hint("run packaging/grants.sql"))
         } else {
-            None
+            configuration_obstacle(&row, status.as_ref(), &grants)
         };
 
         let state = SourceState {
@@ -100,72 +85,125 @@ impl LocalServer {
         })
     }
 
+    /// Returns an option of the managed channel, or `None` if it is unset or there is no channel.
     fn option(&self, name: &str) -> Option<&str> {
         self.options.as_ref()?.get(name)
     }
 
     /// Returns the channel's compression algorithms if `source` allows none of them.
     pub(crate) fn unsupported_compression(&self, source: &SourceState) -> Option<&str> {
-        let is_allowed = |name: &str| {
-            source
-                .compression
-                .split(',')
-                .any(|other| other.eq_ignore_ascii_case(name))
-        };
         let wanted = if self.uses_zlib {
-            Some("zlib")
+            "zlib"
         } else {
-            self.option("SOURCE_COMPRESSION_ALGORITHMS")
+            self.option("SOURCE_COMPRESSION_ALGORITHMS")?
         };
-        wanted.filter(|wanted| !wanted.split(',').any(is_allowed))
+
+        for allowed in source.compression.split(',') {
+            if wanted.split(',').any(|name| name.eq_ignore_ascii_case(allowed)) {
+                return None;
+            }
+        }
+        Some(wanted)
     }
 
     /// Returns how the IO thread would log in, or `None` if the agent cannot do the same. `tls` is
     /// `mysql.replication.tls`, and `own` has the files of `mysql.tls`, with which every server must be verified.
     pub(crate) async fn login(&self, tls: Option<bool>, own: Option<&Material>) -> Option<Login> {
-        // The account may be limited to that address.
-        if self
-            .option("SOURCE_BIND")
-            .or(self.option("NETWORK_NAMESPACE"))
-            .is_some()
-        {
+        // The account may be limited to the address from which the channel connects.
+        if self.option("SOURCE_BIND").is_some() || self.option("NETWORK_NAMESPACE").is_some() {
             return None;
         }
-        if own.is_none() && !tls.unwrap_or(self.options.as_ref().is_some_and(ChannelOptions::uses_tls)) {
+
+        let channel_uses_tls = self.options.as_ref().is_some_and(ChannelOptions::uses_tls);
+        let needs_tls = own.is_some() || tls.unwrap_or(channel_uses_tls);
+        if !needs_tls {
             return Some(Login {
                 tls: None,
                 checks_name: false,
             });
         }
-        let identity = match self.option("SOURCE_SSL_CERT") {
-            Some(chain) => Some((self.pem(chain).await?, self.pem(self.option("SOURCE_SSL_KEY")?).await?)),
-            None => own.and_then(|own| own.identity.clone()),
-        };
-        let ca = match (own, self.option("SOURCE_SSL_CA")) {
-            (Some(own), _) => Some(own.ca.clone()),
-            (None, Some(file)) => Some(self.pem(file).await?),
-            // The password must not go to a server that the channel would not trust.
-            (None, None) if self.option("SOURCE_SSL_CAPATH").is_some() => return None,
-            (None, None) => None,
-        };
-        let mut options = ssl_options(&Material {
-            ca: ca.clone().unwrap_or_default(),
-            identity,
-        });
-        if ca.is_none() {
-            options = options.with_root_certs(Vec::new()).with_disable_built_in_roots(false);
-            options = options.with_danger_accept_invalid_certs(true);
-        }
+
         Some(Login {
-            tls: Some(options),
+            tls: Some(self.tls_options(own).await?),
             checks_name: self.option("SOURCE_SSL_VERIFY_SERVER_CERT") == Some("YES"),
         })
+    }
+
+    /// Returns the TLS options for [`Self::login`], or `None` if the agent cannot use the channel's files.
+    async fn tls_options(&self, agent_tls: Option<&Material>) -> Option<SslOpts> {
+        let identity = match self.option("SOURCE_SSL_CERT") {
+            Some(chain_file) => {
+                let chain = self.pem(chain_file).await?;
+                let key = self.pem(self.option("SOURCE_SSL_KEY")?).await?;
+                Some((chain, key))
+            }
+            None => agent_tls.and_then(|material| material.identity.clone()),
+        };
+
+        if let Some(material) = agent_tls {
+            let ca = material.ca.clone();
+            return Some(ssl_options(&Material { ca, identity }));
+        }
+        if let Some(ca_file) = self.option("SOURCE_SSL_CA") {
+            let ca = self.pem(ca_file).await?;
+            return Some(ssl_options(&Material { ca, identity }));
+        }
+
+        // The password must not go to a server that the channel would not trust.
+        if self.option("SOURCE_SSL_CAPATH").is_some() {
+            return None;
+        }
+
+        // Without any CA, the channel accepts every certificate.
+        let without_ca = Material {
+            ca: String::new(),
+            identity,
+        };
+        let unverified = ssl_options(&without_ca)
+            .with_root_certs(Vec::new())
+            .with_disable_built_in_roots(false)
+            .with_danger_accept_invalid_certs(true);
+        Some(unverified)
     }
 
     /// Reads a file that the channel names.
     async fn pem(&self, name: &str) -> Option<String> {
         read_pem(&self.datadir.join(name)).await
     }
+}
+
+/// Returns the first setting or missing privilege that would keep the server from changing its role. `channel` is the
+/// managed channel's row of `SHOW REPLICA STATUS`.
+fn configuration_obstacle(globals: &Row, channel: Option<&Row>, grants: &Grants) -> Option<Message> {
+    // The agent's sessions override these defaults, but those of replication and of applications do not.
+    if globals.is_on("read_only") {
+        return Some(Message::new("transaction_read_only is ON").with_hint("turn it off"));
+    }
+    if globals.number("server_id") == Some(0) {
+        return Some(Message::new("server_id is 0").with_hint("set a unique one"));
+    }
+    if globals.is_on("no_rows") {
+        return Some(Message::new("sql_select_limit is 0").with_hint("set it to DEFAULT"));
+    }
+
+    // Such a channel can change its source only with an empty relay log.
+    if let Some(channel) = channel
+        && !channel.is_on("Auto_Position")
+        && channel.number("SQL_Delay") > Some(0)
+    {
+        return Some(Message::new("it has a delay without auto-positioning").with_hint("set SOURCE_AUTO_POSITION=1"));
+    }
+
+    let lacking: Vec<&str> = ROLE_CHANGE
+        .into_iter()
+        .filter(|privilege| !grants.has(privilege) && !grants.has("SUPER"))
+        .collect();
+    if !lacking.is_empty() {
+        let text = format!("the agent's account lacks {}", lacking.join(", "));
+        return Some(Message::new(text).with_hint("run packaging/grants.sql"));
+    }
+
+    None
 }
 
 /// The transport of a replication channel.
@@ -191,26 +229,26 @@ impl Login {
     /// Logs in to `target`, and checks that the account has `REPLICATION SLAVE`.
     pub(crate) async fn attempt(&self, target: Target, limit: Duration) -> Result<(), Failure> {
         // With `mysql.tls`, the agent must accept the certificate too.
-        let is_lenient = target.tls().is_none();
+        let agent_must_verify = target.tls().is_some();
         let Err(error) = target.try_replica_login(self.tls.clone(), limit).await else {
             return Ok(());
         };
-        // The hints of these errors are about the agent's own account.
-        let why = Message::new(error.message().text());
 
+        // The login has succeeded, and replication prepares no statements.
+        if error.code() == Some(code::TOO_MANY_PREPARED) {
+            return Ok(());
+        }
+
+        // Drop the hints, because they are about the agent's own account.
+        let why = Message::new(error.message().text());
         Err(match error {
-            // The login has succeeded, and replication prepares no statements.
-            MysqlError::Server {
-                code: code::TOO_MANY_PREPARED,
-                ..
-            } => return Ok(()),
-            MysqlError::Tls { rejection, .. } if is_lenient && self.mysqld_may_accept(rejection) => {
+            MysqlError::Tls { rejection, .. } if !agent_must_verify && self.mysqld_may_accept(rejection) => {
                 Failure::Unverifiable
             }
             MysqlError::Tls { .. } if self.tls.is_some() => Failure::Denied(why),
             // A blocked host does not get as far as a login.
             MysqlError::AccessDenied { message, .. } if !message.contains("is blocked because") => Failure::Denied(why),
-            // A fence has left it on. A promotion or the change to a replica turns it off.
+            // A fence has left `offline_mode` on. A promotion or the change to a replica turns it off.
             MysqlError::Server {
                 code: code::OFFLINE_MODE,
                 ..

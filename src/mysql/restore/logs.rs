@@ -24,9 +24,9 @@ const FIRST_EVENT: u64 = 4;
 pub(crate) struct Logs {
     target: Target,
     pub executed: GtidSet,
-    /// What it has executed, and has in no log.
+    /// The executed transactions that are in none of the logs.
     pub purged: GtidSet,
-    /// The oldest comes first.
+    /// The names of the log files, oldest first.
     files: Vec<String>,
 }
 
@@ -43,6 +43,7 @@ impl Logs {
         let sql = "SELECT @@global.gtid_executed AS executed, @@global.gtid_purged AS purged";
         let row = conn.row(sql, STATEMENT_TIMEOUT).await?;
         let files = conn.rows("SHOW BINARY LOGS", READ_TIMEOUT).await?;
+
         Ok(Self {
             target,
             executed: row.gtids("executed", conn.at())?,
@@ -56,7 +57,8 @@ impl Logs {
         let mut conn = Connection::open(&self.target, STATEMENT_TIMEOUT).await?;
         for file in self.files.iter().rev() {
             let earlier = gtids_before(&mut conn, file).await?.union(&self.purged);
-            if earlier.is_empty() || (known.contains(&earlier) && earlier != *known) {
+            let starts_within_known = known.contains(&earlier) && earlier != *known;
+            if earlier.is_empty() || starts_within_known {
                 return Ok(start_of(file));
             }
         }
@@ -65,12 +67,17 @@ impl Logs {
 
     /// Returns a position before which every transaction is older than `time`, or else the oldest one with a GTID.
     pub(crate) async fn position_at(&self, time: Timestamp) -> Result<Position, MysqlError> {
-        // The server refuses to send files from before `gtid_mode` was ON.
         let mut conn = Connection::open(&self.target, STATEMENT_TIMEOUT).await?;
         for file in self.files.iter().rev() {
-            let first = self.read(&start_of(file)).await?.next_transaction().await?;
-            if first.is_some_and(|first| first.committed < time) || gtids_before(&mut conn, file).await?.is_empty() {
-                return Ok(start_of(file));
+            let start = start_of(file);
+            let first_transaction = self.read(&start).await?.next_transaction().await?;
+            if first_transaction.is_some_and(|transaction| transaction.committed < time) {
+                return Ok(start);
+            }
+
+            // Go no further back: the server refuses to send files from before `gtid_mode` was ON.
+            if gtids_before(&mut conn, file).await?.is_empty() {
+                return Ok(start);
             }
         }
         Ok(self.oldest())
@@ -92,7 +99,7 @@ impl Logs {
             .with_pos(start.offset);
         let stream = timed(&at, conn.into_driver().get_binlog_stream(request)).await?;
 
-        let first = self
+        let first_file = self
             .files
             .iter()
             .position(|file| *file == start.file)
@@ -101,7 +108,7 @@ impl Logs {
             stream,
             at,
             executed: &self.executed,
-            files: self.files[first..].iter(),
+            files: self.files[first_file..].iter(),
             position: start.clone(),
             place: Place::BetweenTransactions,
         })
@@ -121,6 +128,7 @@ fn start_of(file: &str) -> Position {
     }
 }
 
+/// Runs a driver call with [`READ_TIMEOUT`], and turns its panics into errors. `at` names the server in an error.
 async fn timed<T>(at: &str, call: impl Future<Output = mysql_async::Result<T>>) -> Result<T, MysqlError> {
     let call = async {
         driver::contained(call)
@@ -134,13 +142,13 @@ async fn timed<T>(at: &str, call: impl Future<Output = mysql_async::Result<T>>) 
 #[derive(Debug, Clone)]
 pub(crate) struct Transaction {
     pub gtid: GtidSet,
-    /// By the clock of the primary that has committed it.
+    /// The commit time, by the clock of the primary that committed it.
     pub committed: Timestamp,
     /// Its size in the log.
     pub bytes: u64,
 }
 
-/// What an event is to its file.
+/// The role of an event in its log file.
 pub(crate) enum Part {
     /// The format description, without which the following events cannot be read.
     FileHeader,
@@ -181,6 +189,7 @@ impl Entry {
         self.event.write(BinlogVersion::Version4, file)
     }
 
+    /// Returns the SQL statement of a query event, or `None` for any other event.
     pub(crate) fn statement(&self) -> Option<Statement<'_>> {
         let Ok(Some(EventData::QueryEvent(query))) = self.event.read_data() else {
             return None;
@@ -193,6 +202,7 @@ impl Entry {
     }
 }
 
+/// Where a [`Reader`] is, relative to the log's transactions.
 #[derive(Clone, Copy)]
 enum Place {
     BetweenTransactions,
@@ -220,28 +230,22 @@ impl Reader<'_> {
     /// Returns the next event, or `None` at the end.
     ///
     /// # Errors
-    /// Also if the event is corrupt.
+    /// The read fails, or the event is corrupt.
     pub(crate) async fn next(&mut self) -> Result<Option<Entry>, MysqlError> {
-        while let Some(event) = timed(&self.at, async { self.stream.next().await.transpose() }).await? {
+        while let Some(event) = self.next_event().await? {
             let part = match (event.header().event_type(), self.place) {
                 (Ok(EventType::FORMAT_DESCRIPTION_EVENT), _) => {
                     let Some(file) = self.files.next() else { break };
                     self.position = start_of(file);
-                    return Ok(Some(Entry {
-                        part: Part::FileHeader,
-                        event,
-                    }));
+                    Part::FileHeader
                 }
                 (Ok(EventType::GTID_EVENT | EventType::GTID_TAGGED_LOG_EVENT), _) => {
                     let transaction = transaction(&event).ok_or_else(|| self.corrupt())?;
                     if !self.executed.contains(&transaction.gtid) {
                         break;
                     }
-                    self.position.offset = event
-                        .header()
-                        .log_pos()
-                        .wrapping_sub(event.header().event_size())
-                        .into();
+
+                    self.position.offset = start_offset(&event);
                     self.place = Place::InTransaction;
                     Part::Start(transaction)
                 }
@@ -254,19 +258,11 @@ impl Reader<'_> {
                     Part::Body
                 }
                 (_, Place::InTransaction) => Part::Body,
-                (_, Place::InCompressedTransaction) => {
-                    return Ok(Some(Entry {
-                        part: Part::Unpacked,
-                        event,
-                    }));
-                }
+                (_, Place::InCompressedTransaction) => Part::Unpacked,
             };
 
-            let computed = event.calc_checksum(BinlogChecksumAlg::BINLOG_CHECKSUM_ALG_CRC32);
-            if event
-                .checksum()
-                .is_some_and(|stored| u32::from_le_bytes(stored) != computed)
-            {
+            let needs_check = matches!(part, Part::Start(_) | Part::Body);
+            if needs_check && has_wrong_checksum(&event) {
                 return Err(self.corrupt());
             }
             return Ok(Some(Entry { part, event }));
@@ -274,6 +270,12 @@ impl Reader<'_> {
         Ok(None)
     }
 
+    async fn next_event(&mut self) -> Result<Option<Event>, MysqlError> {
+        let event = async { self.stream.next().await.transpose() };
+        timed(&self.at, event).await
+    }
+
+    /// Skips to the start of the next transaction. Returns `None` at the end.
     async fn next_transaction(&mut self) -> Result<Option<Transaction>, MysqlError> {
         while let Some(entry) = self.next().await? {
             if let Part::Start(transaction) = entry.part {
@@ -298,7 +300,15 @@ impl Reader<'_> {
             RowsEventData::DeleteRowsEvent(_) | RowsEventData::DeleteRowsEventV1(_) => "DELETE",
             _ => "UPDATE",
         };
-        let count = async { Ok(rows.rows(map).try_fold(0, |count, row| row.map(|_| count + 1))?) };
+
+        let count = async {
+            let mut count = 0;
+            for row in rows.rows(map) {
+                row?;
+                count += 1;
+            }
+            Ok(count)
+        };
         Some(Rows {
             kind,
             count: driver::contained(count).await.ok(),
@@ -308,6 +318,7 @@ impl Reader<'_> {
     fn corrupt(&self) -> MysqlError {
         /// `ER_BINLOG_READ_EVENT_CHECKSUM_FAILURE`.
         const CODE: u16 = 1744;
+
         let message = format!(
             "{} is corrupt after position {}",
             self.position.file, self.position.offset
@@ -320,6 +331,7 @@ impl Reader<'_> {
     }
 }
 
+/// Parses a GTID event. Returns `None` if it is malformed.
 fn transaction(event: &Event) -> Option<Transaction> {
     let start: GtidEvent = event.read_event().ok()?;
     let hex = format!("{:032x}", u128::from_be_bytes(start.sid()));
@@ -331,9 +343,24 @@ fn transaction(event: &Event) -> Option<Transaction> {
         0 => start.immediate_commit_timestamp(),
         original => original,
     };
+
     Some(Transaction {
         gtid: format!("{uuid}{tag}:{}", start.gno()).parse().ok()?,
         committed: Timestamp::from_microsecond(microseconds.try_into().ok()?).ok()?,
         bytes: start.tx_length(),
     })
+}
+
+/// Returns the offset at which an event starts. Its header has the offset at which it ends.
+fn start_offset(event: &Event) -> u64 {
+    let header = event.header();
+    header.log_pos().wrapping_sub(header.event_size()).into()
+}
+
+/// Returns whether the event has a checksum that does not match its contents.
+fn has_wrong_checksum(event: &Event) -> bool {
+    let computed = event.calc_checksum(BinlogChecksumAlg::BINLOG_CHECKSUM_ALG_CRC32);
+    event
+        .checksum()
+        .is_some_and(|stored| u32::from_le_bytes(stored) != computed)
 }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::mysql::admin::tables::LIST_TIMEOUT;
 use crate::mysql::connection::error::MysqlError;
-use crate::mysql::connection::{Connection, Row, literal};
+use crate::mysql::connection::{Connection, literal};
 
 /// The schemas that belong to the server, as an SQL list.
 pub(super) const SYSTEM_SCHEMAS: &str = "('mysql', 'sys', 'information_schema', 'performance_schema', 'ndbinfo')";
@@ -32,11 +32,6 @@ pub(crate) async fn list(conn: &mut Connection, heartbeat: &str) -> Result<Vec<O
         "'TRIGGER', TRIGGER_SCHEMA, TRIGGER_NAME FROM information_schema.TRIGGERS",
         "'EVENT', EVENT_SCHEMA, EVENT_NAME FROM information_schema.EVENTS",
     ];
-    let object = |row: &Row| Object {
-        kind: row.text_or_empty("kind"),
-        schema: row.text_or_empty("db"),
-        name: row.text_or_empty("name"),
-    };
 
     let mut objects = Vec::new();
     for list in LISTS {
@@ -45,7 +40,13 @@ pub(crate) async fn list(conn: &mut Connection, heartbeat: &str) -> Result<Vec<O
              WHERE db NOT IN {SYSTEM_SCHEMAS} AND (db <> {} OR name = 'heartbeat')",
             literal(heartbeat)
         );
-        objects.extend(conn.rows(&sql, LIST_TIMEOUT).await?.iter().map(object));
+        for row in conn.rows(&sql, LIST_TIMEOUT).await? {
+            objects.push(Object {
+                kind: row.text_or_empty("kind"),
+                schema: row.text_or_empty("db"),
+                name: row.text_or_empty("name"),
+            });
+        }
     }
     Ok(objects)
 }

@@ -28,6 +28,13 @@ use mysql_ha_core::model::gtid::GtidSet;
 const CHANNEL: &str = "mysql_ha_restore";
 /// Dropping a large schema, or rolling back a large transaction, can take long.
 const TIMEOUT: Duration = Duration::from_secs(3600);
+/// The global variables that [`Server::isolate`] or a dump changes.
+const OVERRIDDEN_VARIABLES: [&str; 4] = [
+    "server_id",
+    "event_scheduler",
+    "log_bin_trust_function_creators",
+    "innodb_stats_auto_recalc",
+];
 
 /// What a restore overrides on the server, and must put back even after an interruption.
 #[derive(Serialize, Deserialize)]
@@ -91,7 +98,7 @@ impl Server {
 
     /// Reads what [`Self::isolate`] and a dump would change. `saved` is the result of an interrupted run.
     pub(crate) async fn original(&mut self, saved: Option<Original>) -> Result<Original, MysqlError> {
-        // It may have had another administrator, or have left the grant tables unreadable.
+        // The interrupted run may have used another administrator, or have left the grant tables unreadable.
         let login = AdminLogin::read(self.session().await?).await;
         if let Some(saved) = saved {
             return Ok(Original {
@@ -101,16 +108,12 @@ impl Server {
         }
 
         let mut variables = BTreeMap::new();
-        for name in [
-            "server_id",
-            "event_scheduler",
-            "log_bin_trust_function_creators",
-            "innodb_stats_auto_recalc",
-        ] {
+        for name in OVERRIDDEN_VARIABLES {
             variables.insert(name.to_owned(), self.variable(name).await?);
         }
-        // Such a scheduler cannot be changed.
+        // `event_scheduler=DISABLED` cannot be changed at runtime.
         variables.retain(|_, value| value != "DISABLED");
+
         Ok(Original {
             variables,
             login: login?,
@@ -120,12 +123,13 @@ impl Server {
     /// Saves the options of this member's own channel, from which the agent later creates it again.
     pub(crate) async fn save_channel(&mut self, user: &str, state_dir: &Path) -> Result<(), ControlError> {
         const DOING: &str = "reading the channel options";
+
         let channels = self.conn.rows("SHOW REPLICA STATUS", TIMEOUT).await.doing(DOING)?;
-        let own = channels
+        let own_channel = channels
             .iter()
             .find(|row| channel::name(row) != CHANNEL && row.text_or_empty("Source_User") == user);
 
-        let Some(options) = ChannelOptions::read(&mut self.conn, own).await.doing(DOING)? else {
+        let Some(options) = ChannelOptions::read(&mut self.conn, own_channel).await.doing(DOING)? else {
             return Ok(());
         };
         store::channel_options(state_dir)
@@ -138,6 +142,7 @@ impl Server {
     /// The server gets an unused `server_id`, or replication would skip the transactions that it has once written.
     pub(crate) async fn isolate(&mut self, original: &Original, agent_user: &str) -> Result<(), ControlError> {
         const DOING: &str = "preparing the server";
+
         if original.variables.contains_key("event_scheduler") {
             self.run("SET GLOBAL event_scheduler=OFF").await.doing(DOING)?;
         }
@@ -146,7 +151,7 @@ impl Server {
         semisync::set_replica(&mut self.conn, false).await?;
         semisync::disable_source(&mut self.conn).await?;
 
-        let server_id = (RandomState::new().hash_one(CHANNEL) >> 33) | (1 << 31);
+        let server_id = random_server_id();
         let sql = format!(
             "SET GLOBAL read_only=ON, offline_mode=OFF, log_bin_trust_function_creators=ON, server_id={server_id}"
         );
@@ -170,9 +175,9 @@ impl Server {
             literal(agent_user)
         );
         let sessions = self.conn.rows(&sql, STATEMENT_TIMEOUT).await?;
-        self.conn
-            .kill(sessions.iter().filter_map(|row| row.number("ID")).collect())
-            .await
+
+        let ids = sessions.iter().filter_map(|row| row.number("ID")).collect();
+        self.conn.kill(ids).await
     }
 
     pub(crate) async fn remove_channels(&mut self) -> Result<(), MysqlError> {
@@ -194,12 +199,13 @@ impl Server {
 
         let sql =
             format!("SELECT SCHEMA_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME NOT IN {SYSTEM_SCHEMAS}");
-        for schema in self.conn.rows(&sql, TIMEOUT).await?.iter().filter_map(Row::first_text) {
+        for schema in self.conn.first_column(&sql, TIMEOUT).await? {
             self.run(&format!("ALTER SCHEMA {} READ ONLY=0", identifier(&schema)))
                 .await?;
             self.run(&format!("DROP DATABASE IF EXISTS {}", identifier(&schema)))
                 .await?;
         }
+
         self.reset_logs().await
     }
 
@@ -212,6 +218,7 @@ impl Server {
         if self.conn.rows(&sql, TIMEOUT).await?.is_empty() {
             return Ok(());
         }
+
         self.run(&format!("DROP TABLESPACE {}", identifier(name))).await
     }
 
@@ -222,38 +229,27 @@ impl Server {
 
     /// Returns the id of each prepared XA transaction, in SQL.
     pub(crate) async fn prepared_transactions(&mut self) -> Result<Vec<String>, MysqlError> {
-        let xid = |row: &Row| {
-            let data = row.text("data")?;
-            let length = usize::try_from(row.number("gtrid_length")?).ok()?;
-            let (global, branch) = data.strip_prefix("0x")?.split_at_checked(length * 2)?;
-            Some(format!("X'{global}', X'{branch}', {}", row.number("formatID")?))
-        };
-        Ok(self
-            .conn
-            .rows("XA RECOVER CONVERT XID", TIMEOUT)
-            .await?
-            .iter()
-            .filter_map(xid)
-            .collect())
+        let rows = self.conn.rows("XA RECOVER CONVERT XID", TIMEOUT).await?;
+        Ok(rows.iter().filter_map(xid_literal).collect())
     }
 
+    /// Deletes the binary logs and the GTIDs.
     async fn reset_logs(&mut self) -> Result<(), MysqlError> {
-        let is_old = self.version().await? < Version(8, 2, 0);
-        self.run(if is_old {
+        let sql = if self.version().await? < Version(8, 2, 0) {
             "RESET MASTER"
         } else {
             "RESET BINARY LOGS AND GTIDS"
-        })
-        .await
+        };
+        self.run(sql).await
     }
 
     /// Makes a loaded dump with these `gtids` effective and durable.
     pub(crate) async fn finish_load(&mut self, original: &Original, gtids: &GtidSet) -> Result<(), MysqlError> {
         // A row for a plugin that only the dump's server has loaded would keep the agent from installing it.
-        self.run(
-            "DELETE FROM mysql.plugin WHERE BINARY name NOT IN (SELECT BINARY PLUGIN_NAME FROM information_schema.PLUGINS)",
-        )
-        .await?;
+        const DELETE_UNLOADED_PLUGINS: &str = "DELETE FROM mysql.plugin \
+             WHERE BINARY name NOT IN (SELECT BINARY PLUGIN_NAME FROM information_schema.PLUGINS)";
+
+        self.run(DELETE_UNLOADED_PLUGINS).await?;
         self.keep_login(original).await?;
 
         self.reset_logs().await?;
@@ -265,7 +261,9 @@ impl Server {
     /// Puts the grant tables into effect, with the administrator's present password.
     pub(crate) async fn keep_login(&mut self, original: &Original) -> Result<(), MysqlError> {
         self.allow_changes().await?;
-        for sql in original.login.reload_accounts(self.session().await?).await? {
+
+        let statements = original.login.reload_accounts(self.session().await?).await?;
+        for sql in statements {
             self.run(&sql).await?;
         }
         Ok(())
@@ -276,6 +274,7 @@ impl Server {
         let Some(server_id) = original.variables.get("server_id") else {
             return Ok(());
         };
+
         let version = self.version().await?;
         self.allow_changes().await?;
         events::disown(self.session().await?, server_id, version).await
@@ -296,12 +295,12 @@ impl Server {
 
         self.run("SET GLOBAL super_read_only=ON").await?;
         self.remove_channels().await?;
-        self.run(&replicate::new_channel_statement(source, settings, ca, options))
-            .await?;
-        self.run(&format!(
-            "START REPLICA UNTIL SQL_BEFORE_GTIDS='{stop}' FOR CHANNEL '{CHANNEL}'"
-        ))
-        .await
+
+        let create_channel = replicate::new_channel_statement(source, settings, ca, options);
+        self.run(&create_channel).await?;
+
+        let start = format!("START REPLICA UNTIL SQL_BEFORE_GTIDS='{stop}' FOR CHANNEL '{CHANNEL}'");
+        self.run(&start).await
     }
 
     /// Stops the IO thread, which would fill the disk with everything after the target.
@@ -313,4 +312,20 @@ impl Server {
     pub(crate) async fn restart(&mut self) -> Result<(), MysqlError> {
         self.run("RESTART").await
     }
+}
+
+/// Returns a random `server_id` in the upper half of the 32-bit range.
+fn random_server_id() -> u64 {
+    let random_31_bits = RandomState::new().hash_one(CHANNEL) >> 33;
+    random_31_bits | (1 << 31)
+}
+
+/// Formats a row of `XA RECOVER CONVERT XID` as the argument of `XA ROLLBACK`. Returns `None` if it is malformed.
+fn xid_literal(row: &Row) -> Option<String> {
+    let data = row.text("data")?;
+    let hex = data.strip_prefix("0x")?;
+
+    let global_bytes: usize = row.number_as("gtrid_length")?;
+    let (global, branch) = hex.split_at_checked(global_bytes * 2)?;
+    Some(format!("X'{global}', X'{branch}', {}", row.number("formatID")?))
 }
