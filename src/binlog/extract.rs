@@ -5,7 +5,7 @@
 
 use std::io::Read;
 
-use super::event::{BinlogError, kind};
+use super::event::{BinlogError, Event, kind};
 use super::heartbeat::Changes;
 use super::reader::Events;
 use super::{head, origin};
@@ -34,6 +34,7 @@ pub struct Extent {
     pub heartbeat: bool,
 }
 
+/// What [`read`] found in one file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScanResult {
     /// The wanted transactions in the order of the file.
@@ -77,57 +78,90 @@ pub fn read(
 ) -> Result<ScanResult, BinlogError> {
     let mut events = Events::open(file, length)?;
     parse_preamble(&mut events)?;
+
     let mut result = ScanResult {
         wanted: Vec::new(),
         suffix: GtidSet::new(),
         closed: false,
         truncated: false,
     };
-    let (mut current, mut changes): (Option<Extent>, _) = (None, Changes::Nothing);
+    let mut current: Option<OpenTransaction> = None;
+
     while let Some(event) = events.read_next()? {
         result.closed = matches!(event.kind, kind::STOP | kind::ROTATE);
-        if result.closed || matches!(event.kind, kind::GTID | kind::GTID_TAGGED | kind::ANONYMOUS_GTID) {
-            result.push(current.take(), max_count);
+
+        // A transaction extends to the start of the next one, or to the event that closes the file.
+        let starts_transaction = matches!(event.kind, kind::GTID | kind::GTID_TAGGED | kind::ANONYMOUS_GTID);
+        if (result.closed || starts_transaction)
+            && let Some(finished) = current.take()
+        {
+            result.push(finished.extent, max_count);
         }
+
         match event.kind {
-            kind::GTID | kind::GTID_TAGGED => {
-                let gtid = origin::parse_gtid(&event).ok_or(event.malformed("invalid GTID"))?;
-                let wanted = wanted.contains(&gtid);
-                changes = Changes::Nothing.and(&event, schema);
-                current = Some(Extent {
-                    at: event.at,
-                    end: event.end(),
-                    gtid,
-                    wanted,
-                    heartbeat: false,
-                });
-            }
+            kind::GTID | kind::GTID_TAGGED => current = Some(OpenTransaction::begin(&event, wanted, schema)?),
             // An anonymous transaction cannot be wanted, so it breaks the suffix.
             kind::ANONYMOUS_GTID => result.suffix = GtidSet::new(),
             _ => {
-                if let Some(current) = &mut current {
-                    current.end = event.end();
-                    changes = changes.and(&event, schema);
-                    current.heartbeat = changes == Changes::Heartbeat;
+                if let Some(transaction) = &mut current {
+                    transaction.append(&event, schema);
                 }
             }
         }
     }
-    result.push(current, max_count);
+
+    if let Some(last) = current {
+        result.push(last.extent, max_count);
+    }
     Ok(result)
 }
 
+/// The transaction that the scan is reading.
+struct OpenTransaction {
+    extent: Extent,
+    changes: Changes,
+}
+
+impl OpenTransaction {
+    /// Starts a transaction at its GTID event. `schema` is the heartbeat schema.
+    fn begin(event: &Event, wanted: &GtidSet, schema: &str) -> Result<Self, BinlogError> {
+        let gtid = origin::parse_gtid(event).ok_or(event.malformed("invalid GTID"))?;
+        let extent = Extent {
+            at: event.at,
+            end: event.end(),
+            wanted: wanted.contains(&gtid),
+            gtid,
+            heartbeat: false,
+        };
+
+        Ok(Self {
+            extent,
+            changes: Changes::Nothing.and(event, schema),
+        })
+    }
+
+    /// Extends the transaction by `event`, and updates whether it is only a heartbeat.
+    fn append(&mut self, event: &Event, schema: &str) {
+        self.changes = self.changes.and(event, schema);
+        self.extent.end = event.end();
+        self.extent.heartbeat = self.changes == Changes::Heartbeat;
+    }
+}
+
 impl ScanResult {
-    fn push(&mut self, extent: Option<Extent>, max_count: usize) {
-        let Some(extent) = extent else { return };
+    /// Records a transaction. A wanted one extends the suffix and is listed, up to `max_count`. Any other resets the
+    /// suffix.
+    fn push(&mut self, extent: Extent, max_count: usize) {
         if !extent.wanted {
             self.suffix = GtidSet::new();
             return;
         }
+
         self.suffix = self.suffix.union(&extent.gtid);
-        match self.wanted.len() < max_count {
-            true => self.wanted.push(extent),
-            false => self.truncated = true,
+        if self.wanted.len() < max_count {
+            self.wanted.push(extent);
+        } else {
+            self.truncated = true;
         }
     }
 }

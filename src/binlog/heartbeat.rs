@@ -27,31 +27,46 @@ impl Changes {
                 Some(query) if is_agent_statement(query.text, schema) => Self::Heartbeat,
                 _ => Self::Other,
             },
+            // A row event always follows a table map, which has already been counted.
             rows if kind::ROWS.contains(&rows) => Self::Nothing,
-            kind::TABLE_MAP if table(&event.body) == Some((schema.as_bytes(), b"heartbeat")) => Self::Heartbeat,
+            kind::TABLE_MAP if mapped_table(&event.body) == Some((schema.as_bytes(), b"heartbeat")) => Self::Heartbeat,
             _ => Self::Other,
         };
+
         self.max(change)
     }
 }
 
-/// Matches the statement of `mysql::probe`. Rejecting further parentheses rules out function calls and subqueries.
+/// Returns whether `statement` is the heartbeat that `mysql::probe` writes.
 fn is_agent_statement(statement: &[u8], schema: &str) -> bool {
     let prefix = format!("REPLACE INTO `{schema}`.heartbeat (server_uuid, name, epoch, sequence, written_at) VALUES (");
-    let rest = statement.strip_prefix(prefix.as_bytes());
-    let values = rest.and_then(|rest| rest.strip_suffix(b", UTC_TIMESTAMP(6))"));
-    values.is_some_and(|values| !values.contains(&b'('))
+    let Some(rest) = statement.strip_prefix(prefix.as_bytes()) else {
+        return false;
+    };
+    let Some(values) = rest.strip_suffix(b", UTC_TIMESTAMP(6))") else {
+        return false;
+    };
+
+    // Rejecting further parentheses rules out function calls and subqueries.
+    !values.contains(&b'(')
 }
 
-/// Returns schema and table name. They follow the table id and flags, each length-prefixed and NUL-terminated.
-fn table(body: &[u8]) -> Option<(&[u8], &[u8])> {
-    const FIXED: usize = 6 + 2;
-    let name = |at: usize| {
-        let length = usize::from(*body.get(at)?);
-        Some((body.get(at + 1..at + 1 + length)?, at + 1 + length + 1))
-    };
-    let (schema, next) = name(FIXED)?;
-    Some((schema, name(next)?.0))
+/// Returns the schema and table name in the body of a table map event, or `None` if it is too short.
+fn mapped_table(body: &[u8]) -> Option<(&[u8], &[u8])> {
+    /// The schema follows the table id and the flags.
+    const SCHEMA_OFFSET: usize = 6 + 2;
+
+    // Each name has a length byte before it and a NUL after it.
+    let schema = name_at(body, SCHEMA_OFFSET)?;
+    let table_offset = SCHEMA_OFFSET + 1 + schema.len() + 1;
+    let table = name_at(body, table_offset)?;
+    Some((schema, table))
+}
+
+/// Returns the name whose length byte is at `offset`, or `None` if `body` is too short.
+fn name_at(body: &[u8], offset: usize) -> Option<&[u8]> {
+    let (&length, rest) = body.get(offset..)?.split_first()?;
+    rest.get(..usize::from(length))
 }
 
 #[cfg(test)]

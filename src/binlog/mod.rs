@@ -12,9 +12,9 @@
 //! | `payload` | the events inside a compressed transaction |
 //! | `statement` | classifies query events and recognizes atomic DDL |
 //!
-//! Writing, decisions ([`mysql_ha_core::recovery::rewind`]) and the MySQL protocol belong elsewhere. The parser works on
-//! any reader. It is tested with truncation at every offset, with bit flips, and on real servers. Anything unrecognized
-//! is an [`event::BinlogError`]. Only a torn final event is skipped.
+//! Writing, decisions ([`mysql_ha_core::recovery::rewind`]) and the MySQL protocol belong elsewhere. The parser works
+//! on any reader. It is tested with truncation at every offset, with bit flips, and on real servers. Anything
+//! unrecognized is an [`event::BinlogError`]. Only a torn final event is skipped.
 //!
 //! The parser in `mysql_common` (feature `binlog`) serves `restore`, which reads from running servers. It is unsuitable
 //! for files: it loads events of any size into memory, and cannot tell a torn end from corruption.

@@ -4,10 +4,21 @@ use std::io::{Read, Seek, SeekFrom};
 
 use mysql_ha_client::lexer::keywords;
 
-use super::event::{HEADER, kind, read_u32};
+use super::event::{HEADER, Header, array, kind};
 
 /// Size of the fixed fields: thread id, execution time, schema length, error code, status variables length.
 const FIXED: usize = 4 + 4 + 1 + 2 + 2;
+const SCHEMA_LENGTH_OFFSET: usize = 8;
+const ERROR_CODE_OFFSET: usize = 9;
+const VARIABLES_LENGTH_OFFSET: usize = 11;
+
+// The codes of the status variables whose length varies.
+const NUL_TERMINATED_CATALOG: u8 = 2;
+const TIME_ZONE: u8 = 5;
+const CATALOG: u8 = 6;
+const USER_AND_HOST: u8 = 11;
+const SCHEMA_LIST: u8 = 12;
+
 /// The status variable `Q_DDL_LOGGED_WITH_XID`.
 const DDL_XID: u8 = 17;
 
@@ -21,7 +32,8 @@ pub(super) struct Query<'a> {
     pub(super) text: &'a [u8],
 }
 
-/// DDL that the engine can roll back completely, by its first two words. Other DDL is refused even with an Xid.
+/// Returns whether the engine can completely roll back DDL that starts with these two words. Other DDL is refused even
+/// with an Xid.
 ///
 /// `DROP DATABASE` irreversibly drops tables of other engines. Before MySQL 9.1, `CREATE DATABASE` leaves its directory
 /// behind and then cannot be repeated.
@@ -45,21 +57,29 @@ fn is_atomic_ddl(first: &str, second: &str) -> bool {
 impl<'a> Query<'a> {
     /// Parses the body, or returns `None` if it is not recognized.
     pub(super) fn read(body: &'a [u8]) -> Option<Self> {
-        let schema = usize::from(*body.get(8)?);
-        let failed = body.get(9..11)? != [0, 0];
-        let variables = usize::from(u16::from_le_bytes(body.get(11..13)?.try_into().ok()?));
-        let has_xid = has_xid(body.get(FIXED..FIXED + variables)?)?;
-        // The schema name is NUL-terminated.
-        let text = body.get(FIXED + variables + schema + 1..)?;
-        Some(Self { has_xid, failed, text })
+        let schema_length = usize::from(*body.get(SCHEMA_LENGTH_OFFSET)?);
+        let error_code = u16::from_le_bytes(array(body, ERROR_CODE_OFFSET)?);
+        let variables_length = u16::from_le_bytes(array(body, VARIABLES_LENGTH_OFFSET)?);
+
+        // The status variables, the NUL-terminated schema name and the statement follow the fixed fields.
+        let variables_end = FIXED + usize::from(variables_length);
+        let variables = body.get(FIXED..variables_end)?;
+        let text = body.get(variables_end + schema_length + 1..)?;
+
+        Some(Self {
+            has_xid: has_xid(variables)?,
+            failed: error_code != 0,
+            text,
+        })
     }
 
     /// Returns whether this starts a multi-event transaction, as `CREATE TABLE … SELECT` also does.
     pub(super) fn starts_transaction(&self) -> bool {
-        // A full binlog has millions of these.
+        // Skip the lexer for a plain `BEGIN`. A full binlog has millions of them.
         if self.is_begin() {
             return true;
         }
+
         let keywords = keywords(self.text);
         match keywords.as_deref() {
             Some([first, ..]) if first == "BEGIN" => true,
@@ -75,9 +95,7 @@ impl<'a> Query<'a> {
     /// Returns whether this is `COMMIT` or `ROLLBACK`, which end changes to non-transactional tables.
     pub(super) fn ends_transaction(&self) -> bool {
         // Match exactly: `ROLLBACK TO` a savepoint does not end the transaction.
-        [&b"COMMIT"[..], b"ROLLBACK"]
-            .iter()
-            .any(|word| self.text.eq_ignore_ascii_case(word))
+        self.text.eq_ignore_ascii_case(b"COMMIT") || self.text.eq_ignore_ascii_case(b"ROLLBACK")
     }
 
     /// Returns why the engine cannot roll back this DDL, or `None` if it can.
@@ -85,6 +103,7 @@ impl<'a> Query<'a> {
         let Some(keywords) = keywords(self.text) else {
             return Some("an unrecognized statement".into());
         };
+
         let name = keywords.join(" ");
         if self.failed {
             return Some(format!("a failed statement ('{name} …')"));
@@ -92,13 +111,18 @@ impl<'a> Query<'a> {
         if !self.has_xid {
             return Some(format!("a non-atomic statement ('{name} …')"));
         }
-        let (first, second) = name.split_once(' ').unwrap_or((name.as_str(), ""));
-        let known = is_atomic_ddl(first, second);
+
         // These add or remove files non-transactionally. A false match only causes a refusal.
-        let touches_files = ["TABLESPACE", "MYISAM"]
-            .into_iter()
-            .any(|word| contains(self.text, word));
-        (!known || touches_files).then(|| format!("a statement that may have non-transactional effects ('{name} …')"))
+        let touches_files =
+            contains_ignoring_case(self.text, "TABLESPACE") || contains_ignoring_case(self.text, "MYISAM");
+        let (first, second) = name.split_once(' ').unwrap_or((name.as_str(), ""));
+        if touches_files || !is_atomic_ddl(first, second) {
+            return Some(format!(
+                "a statement that may have non-transactional effects ('{name} …')"
+            ));
+        }
+
+        None
     }
 }
 
@@ -110,58 +134,83 @@ pub(crate) fn has_ddl_xid(body: &[u8]) -> bool {
 /// Returns the statement of the query event at offset `at`, followed by its checksum. `None` if there is no such event,
 /// as in an encrypted file.
 pub(crate) fn text_at(mut file: impl Read + Seek, at: u64) -> Option<String> {
-    let (mut header, mut body) = ([0; HEADER], Vec::new());
-    file.seek(SeekFrom::Start(at))
-        .and_then(|_| file.read_exact(&mut header))
-        .ok()?;
-    let length = u64::from(read_u32(&header, 9));
-    if header[4] != kind::QUERY || u64::from(read_u32(&header, 13)) != at + length {
+    file.seek(SeekFrom::Start(at)).ok()?;
+    let header = Header::read(&mut file).ok()?;
+    let length = header.event_length();
+    if header.kind() != kind::QUERY || header.end_position() != at + length {
         return None;
     }
-    file.take(length.checked_sub(HEADER as u64)?)
-        .read_to_end(&mut body)
-        .ok()?;
-    Some(String::from_utf8_lossy(Query::read(&body)?.text).into_owned())
+
+    let body_length = length.checked_sub(HEADER as u64)?;
+    let mut body = Vec::new();
+    file.take(body_length).read_to_end(&mut body).ok()?;
+
+    let query = Query::read(&body)?;
+    Some(String::from_utf8_lossy(query.text).into_owned())
 }
 
-fn contains(text: &[u8], word: &str) -> bool {
+fn contains_ignoring_case(text: &[u8], word: &str) -> bool {
     text.windows(word.len())
         .any(|part| part.eq_ignore_ascii_case(word.as_bytes()))
 }
 
-/// Returns whether `Q_DDL_LOGGED_WITH_XID` is present, or `None` for an unknown variable (`statement_events.cpp`).
+/// Returns whether the status variables include `Q_DDL_LOGGED_WITH_XID`. `None` if one is unknown or incomplete.
 fn has_xid(mut variables: &[u8]) -> Option<bool> {
-    let mut has_xid = false;
+    let mut found = false;
     while let Some((&code, rest)) = variables.split_first() {
-        let skip_string = |at: usize| rest.get(at).map(|length| at + 1 + usize::from(*length));
-        let length = match code {
-            0 | 3 | 10 => 4,
-            1 | 9 | DDL_XID => 8,
-            4 => 6,
-            // 2: NUL-terminated catalog. 5: time zone. 6: catalog.
-            2 => skip_string(0)? + 1,
-            5 | 6 => skip_string(0)?,
-            7 | 8 | 18 => 2,
-            // User and host.
-            11 => skip_string(skip_string(0)?)?,
-            12 => schema_list_len(rest)?,
-            13 => 3,
-            // 21: since 9.x (seen on 9.7.4).
-            16 | 19 | 20 | 21 => 1,
-            _ => return None,
-        };
-        has_xid |= code == DDL_XID;
+        if code == DDL_XID {
+            found = true;
+        }
+
+        let length = value_length(code, rest)?;
         variables = rest.get(length..)?;
     }
-    Some(has_xid)
+    Some(found)
 }
 
-/// Returns the size of the schema list: a count (254 means too many to list), then NUL-terminated names.
-fn schema_list_len(rest: &[u8]) -> Option<usize> {
-    let count = *rest.first()?;
+/// Returns the size of the value of the status variable `code`, which starts `bytes`. `None` if the code is unknown or
+/// the size cannot be read. The codes are those of MySQL's `statement_events.cpp`.
+fn value_length(code: u8, bytes: &[u8]) -> Option<usize> {
+    let length = match code {
+        // Values of a fixed size. Code 21 exists since 9.x (seen on 9.7.4).
+        16 | 19 | 20 | 21 => 1,
+        7 | 8 | 18 => 2,
+        13 => 3,
+        0 | 3 | 10 => 4,
+        4 => 6,
+        1 | 9 | DDL_XID => 8,
+
+        NUL_TERMINATED_CATALOG => string_end(bytes, 0)? + 1,
+        TIME_ZONE | CATALOG => string_end(bytes, 0)?,
+        USER_AND_HOST => {
+            let user_end = string_end(bytes, 0)?;
+            string_end(bytes, user_end)?
+        }
+        SCHEMA_LIST => schema_list_length(bytes)?,
+        _ => return None,
+    };
+    Some(length)
+}
+
+/// Returns the offset after the string whose length byte is at `start`, or `None` if that byte is missing.
+fn string_end(bytes: &[u8], start: usize) -> Option<usize> {
+    let length = usize::from(*bytes.get(start)?);
+    Some(start + 1 + length)
+}
+
+/// Returns the size of a schema list: a count byte, then NUL-terminated names. `None` if the list is incomplete.
+fn schema_list_length(bytes: &[u8]) -> Option<usize> {
+    const TOO_MANY_TO_LIST: u8 = 254;
+
+    let name_count = match *bytes.first()? {
+        TOO_MANY_TO_LIST => 0,
+        count => count,
+    };
+
     let mut length = 1;
-    for _ in 0..if count == 254 { 0 } else { count } {
-        length += rest.get(length..)?.iter().position(|byte| *byte == 0)? + 1;
+    for _ in 0..name_count {
+        let name_length = bytes.get(length..)?.iter().position(|byte| *byte == 0)?;
+        length += name_length + 1;
     }
     Some(length)
 }

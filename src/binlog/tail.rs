@@ -5,7 +5,7 @@ use std::io::Read;
 
 use super::event::{BinlogError, Event, kind};
 use super::head;
-use super::origin::{array, format_uuid};
+use super::origin::{FORMAT_OFFSET, UNTAGGED_FORMAT, UntaggedGtid, format_uuid, parse_untagged};
 use super::reader::Events;
 use super::statement::Query;
 use mysql_ha_core::model::gtid::GtidSet;
@@ -14,7 +14,8 @@ use mysql_ha_core::recovery::rewind::{Ending, Tail, Transaction};
 /// Upper bound on in-flight transactions. Each needs its own session.
 const MAX_TRANSACTIONS: usize = 100_000;
 
-/// Reads a file of `length` bytes. `executed` is the other server's executed set.
+/// Reads a file of `length` bytes, and returns its transactions from the first one that is not in `executed`, the other
+/// server's executed set.
 ///
 /// # Errors
 /// The file cannot be read or parsed, or `cancelled` returned true.
@@ -26,50 +27,35 @@ pub fn read(
 ) -> Result<Tail, BinlogError> {
     let mut events = Events::open(file, length)?;
     let head = head::read_checksummed(&mut events)?;
-    let (header, previous) = head::read_previous_gtids(&mut events, &head)?;
-    // This byte marks the tagged format.
-    if header.body.get(7) != Some(&0) {
-        return Err(header.malformed("tagged GTIDs in the Previous_gtids event are not supported"));
+    let (previous_event, previous) = head::read_previous_gtids(&mut events, &head)?;
+    if previous_event.body.get(FORMAT_OFFSET) != Some(&UNTAGGED_FORMAT) {
+        return Err(previous_event.malformed("tagged GTIDs in the Previous_gtids event are not supported"));
     }
-    let head = header.end();
+
+    let transactions_start = previous_event.end();
     let mut reader = TailReader {
         executed,
         origin: None,
         open: None,
         transactions: Vec::new(),
-        complete_end: head,
+        complete_end: transactions_start,
     };
-    loop {
-        // Only a transaction that may be cut needs to be decompressed.
-        let unpack = reader.open.as_ref().is_some_and(|open| open.missing && !open.in_body);
-        let mut visit = |event: &Event| {
-            if cancelled() {
-                Err(BinlogError::Cancelled)
-            } else {
-                reader.feed_compressed(event)
-            }
-        };
-        let Some(event) = events.read_unpacking(if unpack { Some(&mut visit) } else { None })? else {
-            break;
-        };
-        if !unpack || event.kind != kind::TRANSACTION_PAYLOAD {
-            reader.feed(&event)?;
-        } else if reader.open.is_some() {
-            return Err(event.malformed("the compressed transaction is incomplete"));
-        }
+    while reader.advance(&mut events, &mut cancelled)? {
         if cancelled() {
             return Err(BinlogError::Cancelled);
         }
     }
+
     Ok(Tail {
         previous,
-        head,
+        head: transactions_start,
         transactions: reader.transactions,
         whole: reader.complete_end,
         length,
     })
 }
 
+/// Groups events into transactions, and collects them from the first one that is not in `executed`.
 struct TailReader<'a> {
     executed: &'a GtidSet,
     /// Caches the last transaction's UUID as bytes and text, since it rarely changes.
@@ -84,13 +70,79 @@ struct TailReader<'a> {
 /// A transaction that has begun and not ended.
 struct OpenTransaction {
     at: u64,
+    /// Empty if the transaction precedes the first missing one, and so is not collected.
     gtid: GtidSet,
+    /// The other server lacks this transaction.
     missing: bool,
     /// `BEGIN` or an equivalent has been read.
     in_body: bool,
 }
 
+impl OpenTransaction {
+    /// Handles a query event. Returns how it ends the transaction, or `None` if the transaction continues.
+    fn feed_query(&mut self, event: &Event) -> Result<Option<Ending>, BinlogError> {
+        let query = Query::read(&event.body).ok_or(event.malformed("cannot parse the Query event"))?;
+
+        if self.in_body {
+            if query.ends_transaction() {
+                return Ok(Some(Ending::Other("a write to a non-transactional table".into())));
+            }
+            return Ok(None);
+        }
+
+        if query.starts_transaction() {
+            self.in_body = true;
+            return Ok(None);
+        }
+
+        // Without a `BEGIN`, this statement is the whole transaction.
+        let ending = if event.truncated {
+            Ending::Other("a statement too long to inspect".into())
+        } else if let Some(why) = query.rewind_refusal() {
+            Ending::Other(why)
+        } else {
+            Ending::Definition
+        };
+        Ok(Some(ending))
+    }
+}
+
 impl TailReader<'_> {
+    /// Reads and handles the next event. Returns false at the end of the file.
+    fn advance(
+        &mut self,
+        events: &mut Events<impl Read>,
+        cancelled: &mut impl FnMut() -> bool,
+    ) -> Result<bool, BinlogError> {
+        // Only a transaction that may be cut needs to be decompressed.
+        let should_unpack = self.open.as_ref().is_some_and(|open| open.missing && !open.in_body);
+        let next = if should_unpack {
+            let mut visit = |inner_event: &Event| {
+                if cancelled() {
+                    return Err(BinlogError::Cancelled);
+                }
+                self.feed_compressed(inner_event)
+            };
+            events.read_unpacking(Some(&mut visit))?
+        } else {
+            events.read_next()?
+        };
+        let Some(event) = next else {
+            return Ok(false);
+        };
+
+        if should_unpack && event.kind == kind::TRANSACTION_PAYLOAD {
+            // The events inside have been handled, and must have ended the transaction.
+            if self.open.is_some() {
+                return Err(event.malformed("the compressed transaction is incomplete"));
+            }
+        } else {
+            self.feed(&event)?;
+        }
+        Ok(true)
+    }
+
+    /// Handles one event. Fails if it is unsupported or out of order.
     fn feed(&mut self, event: &Event) -> Result<(), BinlogError> {
         match event.kind {
             // A closed file cannot hold in-flight transactions. They would be in a newer one.
@@ -99,12 +151,13 @@ impl TailReader<'_> {
             kind::GTID | kind::PREVIOUS_GTIDS => Err(event.malformed("the previous transaction is incomplete")),
             kind::GTID_TAGGED => Err(event.malformed("tagged GTIDs are not supported")),
             kind::ANONYMOUS_GTID => Err(event.malformed("the transaction has no GTID")),
-            kind::QUERY | kind::XID | kind::XA_PREPARE | kind::TRANSACTION_PAYLOAD => self.statement(event),
-            within if kind::WITHIN.contains(&within) => self
-                .open
-                .as_ref()
-                .map(|_| ())
-                .ok_or(event.malformed("the event is outside a transaction")),
+            kind::QUERY | kind::XID | kind::XA_PREPARE | kind::TRANSACTION_PAYLOAD => self.feed_possible_ending(event),
+            within if kind::WITHIN.contains(&within) => {
+                if self.open.is_none() {
+                    return Err(event.malformed("the event is outside a transaction"));
+                }
+                Ok(())
+            }
             kind => Err(BinlogError::Unknown { at: event.at, kind }),
         }
     }
@@ -117,24 +170,25 @@ impl TailReader<'_> {
         self.feed(event)
     }
 
+    /// Opens a transaction at its GTID event.
     fn begin(&mut self, event: &Event) -> Result<(), BinlogError> {
-        let malformed = event.malformed("invalid GTID");
-        let body = &event.body;
-        // Flags, UUID, number.
-        let (Some(uuid), Some(number)) = (array::<16>(body, 1), array::<8>(body, 17).map(u64::from_le_bytes)) else {
-            return Err(malformed);
+        let invalid_gtid = || event.malformed("invalid GTID");
+        let UntaggedGtid { uuid, number } = parse_untagged(&event.body).ok_or_else(invalid_gtid)?;
+        let uuid_text = match self.origin.take() {
+            Some((cached_uuid, text)) if cached_uuid == uuid => text,
+            _ => format_uuid(&uuid),
         };
-        let origin = match self.origin.take().filter(|(bytes, _)| *bytes == uuid) {
-            Some(origin) => origin,
-            None => (uuid, format_uuid(&uuid)),
+
+        // Collect transactions only from the first missing one onwards.
+        let missing = !self.executed.includes(&uuid_text, number);
+        let is_collected = missing || !self.transactions.is_empty();
+        let gtid = if is_collected {
+            GtidSet::of_intervals([(uuid_text.clone(), number, number)]).ok_or_else(invalid_gtid)?
+        } else {
+            GtidSet::new()
         };
-        let missing = !self.executed.includes(&origin.1, number);
-        // Keep transactions only from the first missing one onwards.
-        let gtid = match missing || !self.transactions.is_empty() {
-            true => GtidSet::of_intervals([(origin.1.clone(), number, number)]).ok_or(malformed)?,
-            false => GtidSet::new(),
-        };
-        self.origin = Some(origin);
+
+        self.origin = Some((uuid, uuid_text));
         self.open = Some(OpenTransaction {
             at: event.at,
             gtid,
@@ -144,11 +198,12 @@ impl TailReader<'_> {
         Ok(())
     }
 
-    fn statement(&mut self, event: &Event) -> Result<(), BinlogError> {
-        let open = self
-            .open
-            .as_mut()
-            .ok_or(event.malformed("the event is outside a transaction"))?;
+    /// Handles an event that can end the open transaction: an Xid, `XA PREPARE`, a compressed payload or a query.
+    fn feed_possible_ending(&mut self, event: &Event) -> Result<(), BinlogError> {
+        let Some(open) = &mut self.open else {
+            return Err(event.malformed("the event is outside a transaction"));
+        };
+
         let ending = match event.kind {
             kind::XID | kind::XA_PREPARE if !open.in_body => {
                 return Err(event.malformed("XID or XA PREPARE without an open transaction"));
@@ -160,34 +215,26 @@ impl TailReader<'_> {
             kind::TRANSACTION_PAYLOAD => {
                 Ending::Other("a compressed transaction (binlog_transaction_compression)".into())
             }
-            _ => {
-                let query = Query::read(&event.body).ok_or(event.malformed("cannot parse the Query event"))?;
-                if !open.in_body && query.starts_transaction() {
-                    open.in_body = true;
-                    return Ok(());
-                }
-                if open.in_body && !query.ends_transaction() {
-                    return Ok(());
-                }
-                match (open.in_body, event.truncated, query.rewind_refusal()) {
-                    (true, ..) => Ending::Other("a write to a non-transactional table".into()),
-                    (false, true, _) => Ending::Other("a statement too long to inspect".into()),
-                    (false, false, Some(why)) => Ending::Other(why),
-                    (false, false, None) => Ending::Definition,
-                }
-            }
+            _ => match open.feed_query(event)? {
+                Some(ending) => ending,
+                None => return Ok(()),
+            },
         };
         self.end(event, ending)
     }
 
+    /// Ends the open transaction at `event`, and collects it unless it precedes the first missing one.
     fn end(&mut self, event: &Event, ending: Ending) -> Result<(), BinlogError> {
         self.complete_end = event.end();
         let Some(OpenTransaction { at, gtid, missing, .. }) = self.open.take() else {
             return Ok(());
         };
-        if gtid.is_empty() {
+
+        let precedes_first_missing = gtid.is_empty();
+        if precedes_first_missing {
             return Ok(());
         }
+
         if self.transactions.len() >= MAX_TRANSACTIONS {
             return Err(BinlogError::TooMany(MAX_TRANSACTIONS));
         }

@@ -21,5 +21,7 @@ pub(crate) fn trusted_directories(config: &Config) -> Result<(), SubcommandError
 pub(crate) fn private_directories(config: &Config) -> Result<(), SubcommandError> {
     let refused = |why| SubcommandError::new(Exit::Refused, why);
     private::check(&config.state_dir, "").map_err(refused)?;
-    private::check(&config.run_dir, &format!("{}-{}.", config.cluster, config.name)).map_err(refused)
+
+    let own_prefix = format!("{}-{}.", config.cluster, config.name);
+    private::check(&config.run_dir, &own_prefix).map_err(refused)
 }

@@ -12,26 +12,24 @@ use aws_lc_rs::pbkdf2::{PBKDF2_HMAC_SHA256, derive};
 use crate::config::Config;
 use mysql_ha_core::model::records::AgentRecord;
 
-/// Stands for `mysql.tls` together with `mysql.replication.tls`.
+/// An agent publishes this among its fingerprints if both `mysql.tls` and `mysql.replication.tls` are on.
 pub(crate) const TLS: &str = "tls";
-/// Stands for the user in the guard's fingerprints.
+/// Replaces the user name in the guard's fingerprints.
 const GUARD: &str = "";
-/// As many as MySQL's own password hashes have.
+/// 5000 hash iterations, as many as MySQL's own password hashes have.
 const ROUNDS: NonZeroU32 = NonZeroU32::MIN.saturating_add(4999);
 
 /// Returns the fingerprint of a MySQL login under the ZooKeeper password `key`.
 pub(crate) fn keyed(config: &Config, key: &str, user: &str, password: &str) -> String {
-    let (secret, mut hash) = (format!("{key}\0{user}\0{password}"), [0; 4]);
-    derive(
-        PBKDF2_HMAC_SHA256,
-        ROUNDS,
-        config.cluster.as_bytes(),
-        secret.as_bytes(),
-        &mut hash,
-    );
+    let secret = format!("{key}\0{user}\0{password}");
+    let salt = config.cluster.as_bytes();
+
+    let mut hash = [0; 4];
+    derive(PBKDF2_HMAC_SHA256, ROUNDS, salt, secret.as_bytes(), &mut hash);
     format!("{:08x}", u32::from_be_bytes(hash))
 }
 
+/// Returns one fingerprint of a MySQL login per ZooKeeper password. Without such a password, the key is empty.
 fn of_login(config: &Config, user: &str, password: &str) -> Vec<String> {
     match config.zookeeper.auth() {
         Some(auth) => auth
@@ -42,16 +40,21 @@ fn of_login(config: &Config, user: &str, password: &str) -> Vec<String> {
     }
 }
 
-/// Returns what an agent with this configuration publishes.
+/// Returns the fingerprints that an agent with this configuration publishes.
 pub(crate) fn of_agent(config: &Config) -> BTreeSet<String> {
-    let (mysql, replication) = (&config.mysql, &config.mysql.replication);
-    let mut all = BTreeSet::from_iter(of_login(config, &mysql.user, mysql.password.reveal()));
-    all.extend(of_login(config, &replication.user, replication.password.reveal()));
-    all.extend((mysql.tls().is_some() && replication.tls == Some(true)).then(|| TLS.to_owned()));
-    all
+    let mysql = &config.mysql;
+    let replication = &mysql.replication;
+
+    let mut fingerprints = BTreeSet::new();
+    fingerprints.extend(of_login(config, &mysql.user, mysql.password.reveal()));
+    fingerprints.extend(of_login(config, &replication.user, replication.password.reveal()));
+    if mysql.tls().is_some() && replication.tls == Some(true) {
+        fingerprints.insert(TLS.to_owned());
+    }
+    fingerprints
 }
 
-/// Returns what a guard with this configuration has its agent publish.
+/// Returns the fingerprints of a guard with this configuration, separated by spaces. Its agent publishes them.
 pub(crate) fn of_guard(config: &Config) -> String {
     of_login(config, GUARD, config.mysql.password.reveal()).join(" ")
 }
@@ -65,13 +68,19 @@ pub(crate) fn has_user(config: &Config, agent: &AgentRecord, user: &str) -> bool
 pub(crate) fn agent_uses(config: &Config, agent: &AgentRecord, user: &str, password: &str) -> bool {
     of_login(config, user, password)
         .iter()
-        .any(|it| agent.fingerprints.contains(it))
+        .any(|fingerprint| agent.fingerprints.contains(fingerprint))
 }
 
 /// Returns whether the agent or its guard may be locked out if `user` keeps only `password`. A replication channel
-/// cannot be, because the agent gives a rejected one its own password.
+/// cannot be locked out: if its login is rejected, the agent gives it the password that the agent has loaded.
 pub(crate) fn needs_another(config: &Config, agent: &AgentRecord, user: &str, password: &str) -> bool {
-    let has_guard = user == config.mysql.user && agent.guard != Some(false);
-    let lacks = |user| !agent_uses(config, agent, user, password);
-    has_user(config, agent, user) && (lacks(user) || (has_guard && lacks(GUARD)))
+    if !has_user(config, agent, user) {
+        return false;
+    }
+    if !agent_uses(config, agent, user, password) {
+        return true;
+    }
+
+    let guard_may_use_account = user == config.mysql.user && agent.guard != Some(false);
+    guard_may_use_account && !agent_uses(config, agent, GUARD, password)
 }

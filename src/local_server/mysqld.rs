@@ -30,17 +30,18 @@ pub(crate) const RESTART_TIME: Duration = Duration::from_secs(60);
 /// The mysqld process as last found.
 pub(crate) type MysqldWatch = watch::Receiver<Option<Arc<Mysqld>>>;
 
+/// Creates the fence for the local server, including the operator's `fencing.command`.
 pub(crate) fn fence(config: &Config, mysqld: MysqldWatch) -> Fence {
     let command = config.fencing.command.as_ref().map(|command| command.0.clone());
     Fence::new(&own_target(config), config.fencing.spare_users.clone(), mysqld).with_command(command)
 }
 
-/// Returns the identifier of mysqld's current process lifetime.
+/// Returns the incarnation of the mysqld process that was last found, or a placeholder if none has been found.
 pub(crate) fn current_incarnation(mysqld: &MysqldWatch, boot_id: &str) -> String {
-    mysqld
-        .borrow()
-        .as_ref()
-        .map_or_else(|| format!("{boot_id}{UNKNOWN}"), |mysqld| mysqld.incarnation(boot_id))
+    match mysqld.borrow().as_ref() {
+        Some(process) => process.incarnation(boot_id),
+        None => format!("{boot_id}{UNKNOWN}"),
+    }
 }
 
 /// Returns a message once mysqld appears at a default socket other than the one in use. Otherwise never returns.
@@ -48,17 +49,17 @@ pub(crate) fn current_incarnation(mysqld: &MysqldWatch, boot_id: &str) -> String
 /// This happens if no socket is configured and mysqld was down at startup. A restart picks the right socket.
 pub(crate) async fn await_moved_socket(config: &Config) -> String {
     let defaults: Vec<&Path> = config.usual_sockets().iter().map(Path::new).collect();
-    let found = match config.mysql.socket.as_deref() {
-        Some(current) if !defaults.is_empty() => wait_for_socket(current, &defaults).await,
-        _ => None,
-    };
-    let Some(found) = found else {
-        return std::future::pending().await;
-    };
-    format!(
-        "mysqld's socket appeared at {}; this process must restart to use it",
-        found.display()
-    )
+
+    if let Some(current) = config.mysql.socket.as_deref()
+        && !defaults.is_empty()
+        && let Some(found) = wait_for_socket(current, &defaults).await
+    {
+        return format!(
+            "mysqld's socket appeared at {}; this process must restart to use it",
+            found.display()
+        );
+    }
+    std::future::pending().await
 }
 
 /// Waits for a socket to appear. Returns the first of `defaults` that exists, or `None` once `current` exists.
@@ -76,7 +77,7 @@ async fn wait_for_socket<'a>(current: &Path, defaults: &[&'a Path]) -> Option<&'
     }
 }
 
-/// Uses a blocking thread, so that a stalled data disk blocks neither agent nor guard.
+/// Returns whether `path` exists. Uses a blocking thread, so that a stalled data disk blocks neither agent nor guard.
 async fn exists(path: &Path) -> bool {
     tokio::fs::try_exists(path).await.unwrap_or(false)
 }
@@ -96,27 +97,34 @@ pub(crate) fn find_process(config: &Config) -> Option<Result<Mysqld, FindError>>
 /// # Errors
 /// Exit code 5 and a message with a hint, if it leads to another mysqld.
 pub(crate) fn check_process(config: &Config) -> Result<(), SubcommandError> {
-    let writable = store::writable_incarnation(config).read().zip(clock::boot_id().ok());
-    let Some(ours) = writable.and_then(|(incarnation, boot_id)| running_pid(&incarnation, &boot_id)) else {
+    let Some(ours) = last_writable_pid(config) else {
         return Ok(());
     };
-    match find_process(config) {
-        Some(Ok(found)) if found.pid() != ours => {
-            let problem = format!(
-                "the configuration leads to the mysqld with pid {}, but this member's mysqld is running with pid \
-                 {ours}; nothing was changed",
-                found.pid()
-            );
-            let hint = format!("correct mysql.socket and fencing.mysqld_pid_file, or stop pid {ours}");
-            Err(SubcommandError::new(
-                Exit::Refused,
-                Message::new(problem).with_hint(hint),
-            ))
-        }
-        _ => Ok(()),
+    let Some(Ok(found)) = find_process(config) else {
+        return Ok(());
+    };
+    if found.pid() == ours {
+        return Ok(());
     }
+
+    let problem = format!(
+        "the configuration leads to the mysqld with pid {}, but this member's mysqld is running with pid \
+         {ours}; nothing was changed",
+        found.pid()
+    );
+    let hint = format!("correct mysql.socket and fencing.mysqld_pid_file, or stop pid {ours}");
+    let message = Message::new(problem).with_hint(hint);
+    Err(SubcommandError::new(Exit::Refused, message))
 }
 
+/// Returns the pid of the mysqld on which writes were enabled, or `None` if it is unknown or no longer running.
+fn last_writable_pid(config: &Config) -> Option<i32> {
+    let incarnation = store::writable_incarnation(config).read()?;
+    let boot_id = clock::boot_id().ok()?;
+    running_pid(&incarnation, &boot_id)
+}
+
+/// Returns a channel that holds the mysqld process, and is updated after each restart. Must run within tokio.
 pub(crate) fn watch_process(config: &Config) -> MysqldWatch {
     let (sender, receiver) = watch::channel(None);
     let socket = config.mysql.socket.clone();
@@ -124,8 +132,9 @@ pub(crate) fn watch_process(config: &Config) -> MysqldWatch {
     receiver
 }
 
+/// Finds mysqld, publishes it on `sender`, waits for its exit, and starts over. Ends only if neither path is given.
 async fn track_process(socket: Option<PathBuf>, pid_file: Option<PathBuf>, sender: watch::Sender<Option<Arc<Mysqld>>>) {
-    let mut logged = false;
+    let mut logged_waiting = false;
     loop {
         let Some(lookup) = Mysqld::find(socket.as_deref(), pid_file.as_deref()) else {
             let warning = Message::new("cannot watch the mysqld process over TCP; only probes will detect an exit")
@@ -133,34 +142,26 @@ async fn track_process(socket: Option<PathBuf>, pid_file: Option<PathBuf>, sende
             warn!(event = "mysqld_unknown", "{warning}");
             return;
         };
+
         match lookup {
             Ok(mysqld) => {
-                logged = false;
-                info!(
-                    event = "mysqld_found",
-                    pid = mysqld.pid(),
-                    "watching the mysqld process"
-                );
+                logged_waiting = false;
+                let pid = mysqld.pid();
+                info!(event = "mysqld_found", pid, "watching the mysqld process");
+
+                // The process stays published until it is replaced, so that other tasks see its exit.
                 let mysqld = Arc::new(mysqld);
                 sender.send_replace(Some(mysqld.clone()));
-                // Keep the old process published until it is replaced, so that other tasks see its exit.
+
                 mysqld.exited().await;
-                // An orderly shutdown removes both files.
-                match pid_file.as_ref().or(socket.as_ref()) {
-                    Some(file) if exists(file).await => {
-                        warn!(
-                            event = "mysqld_exited",
-                            pid = mysqld.pid(),
-                            "mysqld has exited without a shutdown"
-                        );
-                    }
-                    _ => info!(event = "mysqld_exited", pid = mysqld.pid(), "mysqld has exited"),
-                }
+                log_exit(pid, pid_file.as_deref().or(socket.as_deref())).await;
             }
             Err(error) => {
-                if !std::mem::replace(&mut logged, true) {
+                if !logged_waiting {
+                    logged_waiting = true;
                     info!(event = "mysqld_unknown", %error, "waiting for the mysqld process");
                 }
+
                 // Another process owns the socket, perhaps permanently. mysqld counts each attempt as an aborted
                 // connection.
                 if matches!(error, FindError::Unidentified { .. }) {
@@ -168,7 +169,19 @@ async fn track_process(socket: Option<PathBuf>, pid_file: Option<PathBuf>, sende
                 }
             }
         }
+
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Logs mysqld's exit. An orderly shutdown removes the pid file and the socket, so a leftover makes this a warning.
+async fn log_exit(pid: i32, pid_file_or_socket: Option<&Path>) {
+    if let Some(file) = pid_file_or_socket
+        && exists(file).await
+    {
+        warn!(event = "mysqld_exited", pid, "mysqld has exited without a shutdown");
+    } else {
+        info!(event = "mysqld_exited", pid, "mysqld has exited");
     }
 }
 

@@ -1,5 +1,6 @@
 //! Reloads the configuration on SIGHUP.
 
+use std::fmt::Display;
 use std::path::PathBuf;
 
 use tokio::signal::unix::{SignalKind, signal};
@@ -14,25 +15,32 @@ use crate::config::{self, Config};
 /// A separate task reads the file, so a stalled disk blocks nothing and a cancelled future loses no signal.
 pub(crate) fn reloads(path: PathBuf) -> mpsc::Receiver<Config> {
     let (sender, receiver) = mpsc::channel(1);
-    tokio::spawn(async move {
-        // Without a signal handler, the channel closes and reloads are disabled.
-        let Ok(mut hangup) = signal(SignalKind::hangup()) else {
-            return;
-        };
-        while hangup.recv().await.is_some() {
-            let path = path.clone();
-            let load = move || config::load(&path).map_err(|errors| errors.to_string());
-            match spawn_blocking(load)
-                .await
-                .unwrap_or_else(|error| Err(error.to_string()))
-            {
-                Ok(next) => drop(sender.send(next).await),
-                Err(why) => error!(
-                    event = "reload_failed",
-                    "reload failed, keeping the current configuration: {why}"
-                ),
-            }
-        }
-    });
+    tokio::spawn(reload_on_hangup(path, sender));
     receiver
+}
+
+/// Loads the configuration at `path` after each SIGHUP, and sends it if it is valid.
+async fn reload_on_hangup(path: PathBuf, sender: mpsc::Sender<Config>) {
+    // Without a signal handler, the channel closes and reloads are disabled.
+    let Ok(mut hangup) = signal(SignalKind::hangup()) else {
+        return;
+    };
+
+    while hangup.recv().await.is_some() {
+        let path = path.clone();
+        match spawn_blocking(move || config::load(&path)).await {
+            Ok(Ok(config)) => {
+                let _ = sender.send(config).await;
+            }
+            Ok(Err(config_errors)) => log_failure(config_errors),
+            Err(task_error) => log_failure(task_error),
+        }
+    }
+}
+
+fn log_failure(why: impl Display) {
+    error!(
+        event = "reload_failed",
+        "reload failed, keeping the current configuration: {why}"
+    );
 }

@@ -13,7 +13,7 @@ pub(crate) fn files(section: &'static str, tls: &Tls) -> Files {
     Files::new(section, tls.ca_file.clone(), tls.identity.files())
 }
 
-/// The agent's account on its own server.
+/// Returns the target for the agent's account on its own server.
 pub(crate) fn own_target(config: &Config) -> Target {
     let location = match config.mysql.endpoint() {
         Endpoint::Socket(path) => Location::Socket(path),
@@ -22,13 +22,16 @@ pub(crate) fn own_target(config: &Config) -> Target {
     account(config, location, &config.mysql.user, &config.mysql.password)
 }
 
-/// The replication account `user` on a server of another site, which is never reached without TLS.
+/// Returns the target for the replication account `user` on a server of another site. It always uses TLS.
 pub(crate) fn remote_replica(config: &Config, address: &str, user: &str) -> Result<Target, MysqlError> {
-    let target = own_target(config).account_at(address, user, config.mysql.replication.password.reveal());
-    target.map(Target::encrypted).map_err(|error| MysqlError::Refused {
-        at: address.into(),
-        why: error.message(),
-    })
+    let password = config.mysql.replication.password.reveal();
+    match own_target(config).account_at(address, user, password) {
+        Ok(target) => Ok(target.encrypted()),
+        Err(error) => Err(MysqlError::Refused {
+            at: address.into(),
+            why: error.message(),
+        }),
+    }
 }
 
 /// Returns the target for an account at `location`. TCP connections use TLS if `mysql.tls` is set.

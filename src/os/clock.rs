@@ -25,12 +25,14 @@ pub fn wall() -> Wall {
 
 /// Returns the wall-clock time after `length`, like [`wall`]. `None` if that is beyond the year 9999.
 pub fn wall_after(length: Duration) -> Option<Wall> {
-    Some(Wall(format!("{:.3}", jiff::Timestamp::now().checked_add(length).ok()?)))
+    let time = jiff::Timestamp::now().checked_add(length).ok()?;
+    Some(Wall(format!("{time:.3}")))
 }
 
 /// Returns the time between two timestamps, for display. `None` if it is negative or either is invalid.
 pub fn between(earlier: &Wall, later: &Wall) -> Option<Duration> {
-    let (earlier, later): (jiff::Timestamp, jiff::Timestamp) = (earlier.0.parse().ok()?, later.0.parse().ok()?);
+    let earlier: jiff::Timestamp = earlier.0.parse().ok()?;
+    let later: jiff::Timestamp = later.0.parse().ok()?;
     Duration::try_from(later.duration_since(earlier)).ok()
 }
 

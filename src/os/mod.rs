@@ -7,6 +7,7 @@
 //! | [`files`] | the lease file, liveness locks and permissions |
 //! | [`mysqld`] | its process, socket and data directory |
 //! | [`diverged`] | saved copies of errant transactions |
+//! | `procfs` | what `/proc` says about other processes |
 //! | [`programs`] | commands and hooks |
 //! | [`systemd`] | notifications and `systemctl` |
 //!
@@ -17,6 +18,7 @@ pub mod clock;
 pub mod diverged;
 pub mod files;
 pub mod mysqld;
+mod procfs;
 pub(crate) mod programs;
 pub mod runtime;
 pub(crate) mod systemd;

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use tracing::warn;
 
+use super::error::StoreError;
+use super::file::StateFile;
 use super::formats::{AgentState, FenceState, Member};
 use super::persisted::Persisted;
 use super::{files, import};
@@ -19,7 +21,7 @@ use mysql_ha_core::model::time::Moment;
 /// How long an exiting agent waits for `state_dir`. Its successor needs the rest of the lease.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Handles to the only writers of these files. No change blocks. The default has no files behind it.
+/// Handles to the only writers of these files. Changing a value never blocks. The default has no files behind it.
 #[derive(Debug, Clone, Default)]
 pub struct AgentFiles {
     /// See [`files::agent_state`].
@@ -36,43 +38,25 @@ pub struct AgentFiles {
 impl AgentFiles {
     /// Reads the files and starts their writers. Blocks on the disk, and must run within tokio.
     pub fn open(config: &Config, boot_id: &str, now: Moment) -> Self {
-        // `observe` mode must persist nothing that a later run in another mode would rely on.
-        let writes = config.failover.mode != Mode::Observe;
-        let retrying = writes.then_some::<fn(&_)>(|error| {
-            let warning = Message::new("cannot write a state file, retrying").with_hint("repair state_dir");
-            warn!(event = "not_noted", %error, "{warning}");
-        });
-        let unmarked = writes.then_some::<fn(&_)>(|error| {
-            let warning = Message::new(
-                "cannot mark this server as managed, retrying; until then, neither the guard nor an agent started \
-                 without ZooKeeper will fence it",
-            )
-            .with_hint("make state_dir writable");
-            warn!(event = "not_marked", %error, "{warning}");
-        });
         let files = Self {
-            state: Persisted::open(files::agent_state(config), retrying),
-            writable_incarnation: Persisted::open(files::writable_incarnation(config), retrying),
-            relaxed: Persisted::open(files::relaxed(&config.state_dir), retrying),
-            member: Persisted::open(files::member(&config.state_dir), unmarked),
-            filtered: Persisted::open(files::filtered(config), retrying),
+            state: open_file(config, files::agent_state(config), warn_not_written),
+            writable_incarnation: open_file(config, files::writable_incarnation(config), warn_not_written),
+            relaxed: open_file(config, files::relaxed(&config.state_dir), warn_not_written),
+            member: open_file(config, files::member(&config.state_dir), warn_not_marked),
+            filtered: open_file(config, files::filtered(config), warn_not_written),
         };
+
+        // Import the files of 0.2.0 if `agent.json` is missing or older than they are.
         let is_stale = import::is_newer_than(config, files::agent_state(config).path());
-        let mut state = files
-            .state
-            .get()
-            .filter(|_| !is_stale)
-            .unwrap_or_else(|| import::read(config, boot_id, now));
+        let mut state = match files.state.get() {
+            Some(state) if !is_stale => state,
+            _ => import::read(config, boot_id, now),
+        };
         state.enter_boot(boot_id, now);
         files.state.set(Some(state));
-        if writes {
-            let (state, config) = (files.state.clone(), config.clone());
-            tokio::spawn(async move {
-                // Until then, a reboot needs the old files. Afterwards nothing reads them, so a failure is harmless.
-                if state.stored().await {
-                    tokio::task::spawn_blocking(move || import::purge(&config));
-                }
-            });
+
+        if may_persist(config) {
+            tokio::spawn(purge_imported_files(files.state.clone(), config.clone()));
         }
         files
     }
@@ -86,6 +70,7 @@ impl AgentFiles {
             high_water,
             ..
         } = self.state.get().unwrap_or_default();
+
         let mut server = Server {
             termination,
             until_on,
@@ -95,6 +80,7 @@ impl AgentFiles {
             managed_uuid: self.member.get().map(|member| member.server_uuid),
             ..Server::default()
         };
+
         match fence {
             Some(FenceState::Begun) => server.fence.begin(None, now),
             Some(FenceState::Fenced(reason)) => server.fence = FenceStatus::restore(reason),
@@ -107,11 +93,16 @@ impl AgentFiles {
     pub fn save_server(&self, server: &Server) {
         self.filtered.set(server.filtered.clone());
         self.relaxed.set(server.relaxed_in.clone());
+
         self.state.update(|state| {
-            let begun = server.fence.is_active().then_some(FenceState::Begun);
-            state.fence = server.fence.completed().map(FenceState::Fenced).or(begun);
+            state.fence = match server.fence.completed() {
+                Some(reason) => Some(FenceState::Fenced(reason)),
+                None if server.fence.is_active() => Some(FenceState::Begun),
+                None => None,
+            };
             state.termination.clone_from(&server.termination);
             state.until_on.clone_from(&server.until_on);
+
             // A restarted agent must not mistake this incarnation for the previous one.
             if state.high_water.losses() != server.high_water.losses() {
                 state.high_water = server.high_water.persisted();
@@ -149,6 +140,7 @@ impl AgentFiles {
             member,
             filtered,
         } = self;
+
         let stored = async {
             tokio::join!(
                 state.stored(),
@@ -159,5 +151,44 @@ impl AgentFiles {
             )
         };
         let _ = tokio::time::timeout(FLUSH_TIMEOUT, stored).await;
+    }
+}
+
+/// Returns false in `observe` mode, which must persist nothing that a later run in another mode would rely on.
+fn may_persist(config: &Config) -> bool {
+    config.failover.mode != Mode::Observe
+}
+
+/// Reads `file` and starts its writer, which reports failures to `warn`. In `observe` mode, changes stay in memory.
+fn open_file<T>(config: &Config, file: StateFile<T>, warn: fn(&StoreError)) -> Persisted<T>
+where
+    T: Clone + PartialEq + Send + Sync + 'static,
+{
+    if may_persist(config) {
+        Persisted::open(file, Some(warn))
+    } else {
+        Persisted::open(file, None)
+    }
+}
+
+fn warn_not_written(error: &StoreError) {
+    let warning = Message::new("cannot write a state file, retrying").with_hint("repair state_dir");
+    warn!(event = "not_noted", %error, "{warning}");
+}
+
+fn warn_not_marked(error: &StoreError) {
+    let warning = Message::new(
+        "cannot mark this server as managed, retrying; until then, neither the guard nor an agent started \
+         without ZooKeeper will fence it",
+    )
+    .with_hint("make state_dir writable");
+    warn!(event = "not_marked", %error, "{warning}");
+}
+
+/// Removes the files of 0.2.0 once `state` is on disk. Until then, the agent would need them after a reboot. Afterwards
+/// nothing reads them, so a failure is harmless.
+async fn purge_imported_files(state: Persisted<AgentState>, config: Config) {
+    if state.stored().await {
+        tokio::task::spawn_blocking(move || import::purge(&config));
     }
 }

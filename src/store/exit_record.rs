@@ -13,6 +13,7 @@ use mysql_ha_core::model::time::Moment;
 use mysql_ha_core::recovery::rewind::{FileId, LastSeen};
 use mysql_ha_core::recovery::successor::{Down, ExitCause};
 
+/// A handle to the record of mysqld's last exit.
 #[derive(Debug, Clone)]
 pub struct ExitRecord {
     last_seen: StateFile<LastSeen>,
@@ -37,6 +38,7 @@ impl ExitRecord {
         let Some(last_seen) = self.last_seen.try_read()? else {
             return Ok(());
         };
+
         self.file.write(&Killed {
             incarnation: last_seen.incarnation,
             at: now.0,
@@ -59,11 +61,13 @@ impl ExitRecord {
 
     /// Returns the recorded exit of `incarnation`, if any.
     pub fn down(&self, incarnation: FileId, now: Moment) -> Option<Down> {
+        let killed = self.file.read()?;
+
         // A time in the future must be from another boot.
-        let killed = self
-            .file
-            .read()
-            .filter(|killed| killed.incarnation == incarnation && killed.at <= now.0)?;
+        if killed.incarnation != incarnation || killed.at > now.0 {
+            return None;
+        }
+
         Some(Down {
             ago: now.since(Moment(killed.at)),
             recorded_cause: killed.cause,

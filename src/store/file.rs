@@ -41,7 +41,7 @@ impl RawFile {
         }
     }
 
-    /// Several agents may share `run_dir`, so the name starts with `<cluster>-<name>.`.
+    /// Returns the file `<cluster>-<name>.<suffix>` in `run_dir`. The prefix lets several agents share that directory.
     pub(super) fn in_run_dir(config: &Config, suffix: &str) -> Self {
         let path = config
             .run_dir
@@ -53,7 +53,7 @@ impl RawFile {
         }
     }
 
-    /// For files that a subcommand may write before any agent has run.
+    /// Makes each write create a missing directory. A subcommand may write some files before any agent has run.
     pub(super) fn creating_directory(self) -> Self {
         Self {
             creates_directory: true,
@@ -61,7 +61,7 @@ impl RawFile {
         }
     }
 
-    /// Returns `None` if the file does not exist.
+    /// Returns the content, or `None` if the file does not exist.
     pub(super) fn read(&self) -> Result<Option<Vec<u8>>, StoreError> {
         if_exists(fs::read(&self.path)).map_err(|error| self.error("read", error))
     }
@@ -70,10 +70,14 @@ impl RawFile {
         self.replace(content).map_err(|error| self.error("write", error))
     }
 
+    /// Writes a temporary file, and renames it over this one.
     fn replace(&self, content: &[u8]) -> io::Result<()> {
-        if let Some(directory) = self.path.parent().filter(|_| self.creates_directory) {
+        if self.creates_directory
+            && let Some(directory) = self.path.parent()
+        {
             private::create_dir(directory)?;
         }
+
         let temporary = self.temporary().path;
         let mut file = private::create_new(&temporary)?;
         file.write_all(content)?;
@@ -81,11 +85,12 @@ impl RawFile {
             // Otherwise some file systems persist the rename first, and a crash leaves an empty file.
             file.sync_all()?;
         }
+
         fs::rename(&temporary, &self.path)?;
         self.sync_directory()
     }
 
-    /// Returns whether the file existed.
+    /// Removes the file and returns whether it existed.
     pub(super) fn remove(&self) -> Result<bool, StoreError> {
         let removed = match fs::remove_file(&self.path) {
             Ok(()) => self.sync_directory().map(|()| true),
@@ -105,6 +110,7 @@ impl RawFile {
         }
     }
 
+    /// Makes a rename or removal in `state_dir` durable. Does nothing in `run_dir`.
     fn sync_directory(&self) -> io::Result<()> {
         match self.path.parent() {
             Some(directory) if self.directory == Directory::StateDir => File::open(directory)?.sync_all(),
@@ -122,6 +128,12 @@ impl RawFile {
     }
 }
 
+/// An update that is in the journal, and may not have reached `state_dir`.
+enum PendingUpdate {
+    Write(Vec<u8>),
+    Remove,
+}
+
 /// A state file that holds one `T`. Other users cannot read it, and it is never left partly written.
 #[derive(Debug, Clone)]
 #[must_use]
@@ -132,8 +144,10 @@ pub struct StateFile<T> {
     pub(super) encode: fn(&T) -> String,
     /// Gets trimmed text that is not empty. Returns `None` if it is malformed.
     decode: fn(&str) -> Option<T>,
-    /// What to assume if the file is unreadable, and the effect of that for the log.
-    if_unreadable: (fn() -> Option<T>, &'static str),
+    /// Returns the value to assume if the file is unreadable.
+    fallback: fn() -> Option<T>,
+    /// The effect of assuming that value, for the log.
+    fallback_effect: &'static str,
     /// How to repair a malformed file.
     hint: Option<&'static str>,
 }
@@ -158,7 +172,8 @@ impl<T> StateFile<T> {
             journal: None,
             encode,
             decode,
-            if_unreadable: (|| None, "ignoring it"),
+            fallback: || None,
+            fallback_effect: "ignoring it",
             hint: None,
         }
     }
@@ -175,7 +190,8 @@ impl<T> StateFile<T> {
     /// For state that is not safe to lose: [`Self::read`] returns `worst_case` if the file is unreadable.
     pub(super) fn if_unreadable(self, worst_case: fn() -> Option<T>, effect: &'static str) -> Self {
         Self {
-            if_unreadable: (worst_case, effect),
+            fallback: worst_case,
+            fallback_effect: effect,
             ..self
         }
     }
@@ -196,26 +212,39 @@ impl<T> StateFile<T> {
     /// # Errors
     /// The file is unreadable or malformed.
     pub fn try_read(&self) -> Result<Option<T>, StoreError> {
-        let Some(content) = self.read_journal().map_or_else(|| self.raw.read(), Ok)? else {
+        let content = match self.read_journal() {
+            Some(PendingUpdate::Write(content)) => Some(content),
+            Some(PendingUpdate::Remove) => None,
+            None => self.raw.read()?,
+        };
+        let Some(content) = content else {
             return Ok(None);
         };
-        let text = std::str::from_utf8(&content)
-            .ok()
-            .map(str::trim)
-            .filter(|text| !text.is_empty());
-        let malformed = || StoreError::Malformed {
-            path: self.raw.path.clone(),
-            hint: self.hint,
-        };
-        text.and_then(self.decode).map(Some).ok_or_else(malformed)
+
+        match self.parse(&content) {
+            Some(value) => Ok(Some(value)),
+            None => Err(StoreError::Malformed {
+                path: self.raw.path.clone(),
+                hint: self.hint,
+            }),
+        }
+    }
+
+    /// Decodes the file's content. Returns `None` if it is blank or malformed.
+    fn parse(&self, content: &[u8]) -> Option<T> {
+        let text = std::str::from_utf8(content).ok()?.trim();
+        if text.is_empty() {
+            return None;
+        }
+        (self.decode)(text)
     }
 
     /// Like [`Self::try_read`], but logs an error and returns what the file's declaration assumes instead.
     pub fn read(&self) -> Option<T> {
         self.try_read().unwrap_or_else(|error| {
-            let (assume, effect) = self.if_unreadable;
+            let effect = self.fallback_effect;
             warn!(event = "note_unreadable", %error, "cannot read a state file; {effect}");
-            assume()
+            (self.fallback)()
         })
     }
 
@@ -224,10 +253,14 @@ impl<T> StateFile<T> {
         self.read_journal().is_some()
     }
 
-    /// Returns the pending update, if any. `Some(None)` is a removal.
-    fn read_journal(&self) -> Option<Option<Vec<u8>>> {
-        let content = self.journal.as_ref()?.read().ok()??;
-        Some((!content.is_empty()).then_some(content))
+    /// Returns the update in the journal, or `None` if there is no readable journal.
+    fn read_journal(&self) -> Option<PendingUpdate> {
+        let journal = self.journal.as_ref()?;
+        match journal.read() {
+            Ok(Some(content)) if content.is_empty() => Some(PendingUpdate::Remove),
+            Ok(Some(content)) => Some(PendingUpdate::Write(content)),
+            Ok(None) | Err(_) => None,
+        }
     }
 
     /// Replaces the file atomically.
@@ -242,11 +275,18 @@ impl<T> StateFile<T> {
 
     /// Removes the file, its journal and what interrupted writes have left. Returns the failures.
     pub(super) fn purge(self) -> Vec<StoreError> {
-        let files = [self.raw]
-            .into_iter()
-            .chain(self.journal)
-            .flat_map(|file| [file.temporary(), file]);
-        files.filter_map(|file| file.remove().err()).collect()
+        let mut files = vec![self.raw.temporary(), self.raw];
+        if let Some(journal) = self.journal {
+            files.extend([journal.temporary(), journal]);
+        }
+
+        let mut failures = Vec::new();
+        for file in files {
+            if let Err(error) = file.remove() {
+                failures.push(error);
+            }
+        }
+        failures
     }
 }
 

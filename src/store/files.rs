@@ -20,7 +20,7 @@ pub(super) const LOCK: &str = "lock";
 
 const CLONE_HINT: &str = "run 'mysql-ha-agent rejoin --clone' on this host";
 
-/// What only the next agent process reads.
+/// The state that an agent leaves for the next agent process. Nothing else reads it.
 pub fn agent_state(config: &Config) -> StateFile<AgentState> {
     StateFile::json(RawFile::in_state_dir(&config.state_dir, "agent.json"))
         .with_journal(config)
@@ -50,7 +50,7 @@ pub fn filtered(config: &Config) -> StateFile<FilteredData> {
     )
 }
 
-/// The boot in which log flushing was relaxed (`core::flushing`). A reboot would lose a journal.
+/// The boot in which log flushing was relaxed (`core::flushing`). It has no journal, because a reboot would lose that.
 pub fn relaxed(state_dir: &Path) -> StateFile<String> {
     StateFile::text(RawFile::in_state_dir(state_dir, "relaxed"))
         .if_unreadable(|| Some("unknown".to_owned()), "distrusting this server's data")
@@ -67,19 +67,17 @@ pub fn member(state_dir: &Path) -> StateFile<Member> {
         .with_hint("remove the file to have this server adopted again")
 }
 
-/// Tells a copy of this host that the member is elsewhere.
+/// The address of the host on which the agent last ran. It tells a copy of this host that it is not the member.
 pub fn home(state_dir: &Path) -> StateFile<Home> {
     StateFile::json(RawFile::in_state_dir(state_dir, "home.json"))
 }
 
 /// While this file exists, the agent does not enable writes. `fence` creates it before touching the server.
 pub fn manual_fence(state_dir: &Path) -> StateFile<()> {
+    const EXPLANATION: &str = "set by 'mysql-ha-agent fence', removed by 'mysql-ha-agent unfence'\n";
+
     let raw = RawFile::in_state_dir(state_dir, "fenced_by_hand").creating_directory();
-    StateFile::new(
-        raw,
-        |()| "set by 'mysql-ha-agent fence', removed by 'mysql-ha-agent unfence'\n".into(),
-        |_| Some(()),
-    )
+    StateFile::new(raw, |()| EXPLANATION.into(), |_any_text| Some(()))
 }
 
 /// The pending request of the `rejoin` subcommand. The agent removes it when it is finished.

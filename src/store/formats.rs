@@ -31,7 +31,8 @@ pub struct AgentState {
 }
 
 impl AgentState {
-    /// Replaces an unreadable record, which may hide a loss of transactions. The rest is safe to forget.
+    /// Returns the state to assume if `agent.json` is unreadable. The file may have recorded a loss of transactions, so
+    /// this state reports a new one. The other fields are safe to forget.
     pub(super) fn lost() -> Self {
         // The time serves as a loss count that `topology` cannot contain yet.
         let losses = jiff::Timestamp::now().as_millisecond().unsigned_abs();
@@ -44,6 +45,7 @@ impl AgentState {
     /// Drops what a reboot has made meaningless. The cooldown then starts again at `now`.
     pub(super) fn enter_boot(&mut self, boot_id: &str, now: Moment) {
         self.termination.take_if(|termination| !termination.is_from(boot_id));
+
         if self.boot_id != boot_id {
             boot_id.clone_into(&mut self.boot_id);
             self.promoted_epoch = None;

@@ -30,41 +30,47 @@ fn file(config: &Config, name: &str) -> StateFile<String> {
 
 /// Returns the state that the old files hold, if there are any, and the default otherwise.
 pub(super) fn read(config: &Config, boot_id: &str, now: Moment) -> AgentState {
-    let [fenced, ended, until_on, holdings, term, epoch, unmanaged, demotion] = NAMES.map(|name| {
-        // An unreadable `holdings` must not look like a missing one.
-        file(config, name)
-            .if_unreadable(|| Some(String::new()), "not importing it")
-            .read()
-    });
-    let text = |content: Option<String>| content.filter(|text| !text.is_empty());
+    let [fenced, ended, until_on, holdings, term, epoch, unmanaged, demotion] =
+        NAMES.map(|name| read_text(config, name));
+
+    // An unreadable `holdings` must not look like a missing one.
+    let high_water = match holdings {
+        Some(text) => parse_high_water(&text).unwrap_or(AgentState::lost().high_water),
+        None => HighWaterMark::default(),
+    };
+
     AgentState {
         boot_id: boot_id.to_owned(),
-        fence: text(fenced).map(|text| match text.as_str() {
-            "begun" => FenceState::Begun,
-            code => FenceState::Fenced(Reason::from_code(code)),
-        }),
-        termination: ended.as_deref().and_then(termination),
-        until_on: text(until_on),
-        high_water: holdings
-            .map(|text| high_water(&text).unwrap_or(AgentState::lost().high_water))
-            .unwrap_or_default(),
-        promoted_epoch: term.and_then(|text| text.strip_prefix(boot_id)?.strip_prefix(' ')?.parse().ok()),
+        fence: fenced.as_deref().and_then(parse_fence),
+        termination: ended.as_deref().and_then(parse_termination),
+        until_on: until_on.filter(|text| !text.is_empty()),
+        high_water,
+        promoted_epoch: term.and_then(|text| parse_promoted_epoch(&text, boot_id)),
         controller: DurableState {
             link: None,
             writable_incarnation: None,
-            writable_epoch: epoch.and_then(|text| writable_epoch(&text, boot_id, now)),
+            writable_epoch: epoch.and_then(|text| parse_writable_epoch(&text, boot_id, now)),
             unmanaged: unmanaged.unwrap_or_default().lines().map(str::to_owned).collect(),
             demotion: demotion.and_then(|text| serde_json::from_str(&text).ok()),
         },
     }
 }
 
+/// Returns the text of an old file. It is `None` if the file is missing, and empty if the file is unreadable.
+fn read_text(config: &Config, name: &str) -> Option<String> {
+    file(config, name)
+        .if_unreadable(|| Some(String::new()), "not importing it")
+        .read()
+}
+
 /// Returns whether 0.2.0 has run since `agent.json` was written, as after a downgrade. It always writes `holdings`.
 pub(super) fn is_newer_than(config: &Config, agent_state: &Path) -> bool {
     let modified = |path: &Path| path.metadata().and_then(|metadata| metadata.modified()).ok();
-    modified(file(config, "holdings").path())
-        .zip(modified(agent_state))
-        .is_some_and(|(old, new)| old > new)
+
+    let Some(old_file_time) = modified(file(config, "holdings").path()) else {
+        return false;
+    };
+    modified(agent_state).is_some_and(|agent_state_time| old_file_time > agent_state_time)
 }
 
 /// Removes the old files, and returns the failures.
@@ -72,7 +78,23 @@ pub(super) fn purge(config: &Config) -> Vec<StoreError> {
     NAMES.into_iter().flat_map(|name| file(config, name).purge()).collect()
 }
 
-fn termination(text: &str) -> Option<Termination> {
+/// Parses `begun`, or the reason code of a completed fence.
+fn parse_fence(text: &str) -> Option<FenceState> {
+    match text {
+        "" => None,
+        "begun" => Some(FenceState::Begun),
+        code => Some(FenceState::Fenced(Reason::from_code(code))),
+    }
+}
+
+/// Parses `<boot id> <epoch>`. Returns `None` if the text is malformed or from another boot.
+fn parse_promoted_epoch(text: &str, boot_id: &str) -> Option<u64> {
+    let epoch = text.strip_prefix(boot_id)?.strip_prefix(' ')?;
+    epoch.parse().ok()
+}
+
+/// Parses `<what terminated mysqld> <incarnation>`.
+fn parse_termination(text: &str) -> Option<Termination> {
     let (by, incarnation) = text.split_once(' ')?;
     let terminator = if by == "copy" {
         Terminator::Clone
@@ -85,7 +107,8 @@ fn termination(text: &str) -> Option<Termination> {
     })
 }
 
-fn high_water(text: &str) -> Option<HighWaterMark> {
+/// Parses `<loss count> <server UUID> <GTID set>`. The GTID set may be absent.
+fn parse_high_water(text: &str) -> Option<HighWaterMark> {
     let (losses, rest) = text.split_once(' ')?;
     let (uuid, gtids) = rest.split_once(' ').unwrap_or((rest, ""));
     Some(HighWaterMark::new(
@@ -95,10 +118,13 @@ fn high_water(text: &str) -> Option<HighWaterMark> {
     ))
 }
 
-fn writable_epoch(text: &str, boot_id: &str, now: Moment) -> Option<WritableEpoch> {
-    let [epoch, kind, boot, at, primary] = text.splitn(5, ' ').collect::<Vec<_>>()[..] else {
+/// Parses `<epoch> <kind> <boot id> <time> <primary>`. A time from another boot is replaced by `now`.
+fn parse_writable_epoch(text: &str, boot_id: &str, now: Moment) -> Option<WritableEpoch> {
+    let fields: Vec<&str> = text.splitn(5, ' ').collect();
+    let [epoch, kind, boot, at, primary] = fields[..] else {
         return None;
     };
+
     let at = if boot == boot_id { Moment(at.parse().ok()?) } else { now };
     Some(WritableEpoch {
         epoch: epoch.parse().ok()?,

@@ -31,6 +31,7 @@ impl StateDir {
         let file = path.join(LOCK);
         private::create_dir(path).map_err(|error| StoreError::io("create", path, error))?;
         let mut lock = open_lock(&file).map_err(|error| StoreError::io("open", &file, error))?;
+
         match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {}
             Err(rustix::io::Errno::WOULDBLOCK) => {
@@ -41,15 +42,21 @@ impl StateDir {
             }
             Err(error) => return Err(StoreError::io("lock", &file, error.into())),
         }
+
         // The pid is only informational. A full disk must not prevent startup.
-        let _ = lock
-            .set_len(0)
-            .and_then(|()| lock.rewind())
-            .and_then(|()| write!(lock, "{}", std::process::id()));
+        let _ = write_own_pid(&mut lock);
         Ok(Self { _lock: lock })
     }
 }
 
+fn write_own_pid(lock: &mut File) -> io::Result<()> {
+    lock.set_len(0)?;
+    lock.rewind()?;
+    write!(lock, "{}", std::process::id())
+}
+
+/// Opens or creates the lock file.
+///
 /// Falls back to read-only access, because ext4 remounts itself read-only after an error. Otherwise the primary's agent
 /// could not restart, which would cause a failover.
 fn open_lock(file: &Path) -> io::Result<File> {
@@ -57,6 +64,7 @@ fn open_lock(file: &Path) -> io::Result<File> {
         Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => {
             // Keep the first error. "Not found" would hide a cause such as `ProtectSystem=strict`.
             let lock = File::open(file).map_err(|_| error)?;
+
             let warning = Message::new("state_dir is read-only, so state cannot be persisted")
                 .with_hint("check the disk and the unit's ReadWritePaths=");
             warn!(event = "state_dir_read_only", lock = %file.display(), "{warning}");
@@ -80,13 +88,16 @@ pub fn check_lock_file(state_dir: &Path) -> Result<(), StoreError> {
 
 /// Returns the pid that last locked the directory. That process may have exited.
 pub fn lock_holder(state_dir: &Path) -> Option<u32> {
-    fs::read_to_string(state_dir.join(LOCK)).ok()?.trim().parse().ok()
+    let text = fs::read_to_string(state_dir.join(LOCK)).ok()?;
+    text.trim().parse().ok()
 }
 
 /// Returns an error message if the server belongs to a cluster other than `cluster`. Without this check, a typo in the
 /// name would get the server adopted as a separate cluster, next to the real primary.
 pub fn cluster_mismatch(state_dir: &Path, cluster: &str) -> Option<Message> {
-    let member = member(state_dir).try_read().ok()??;
+    let Ok(Some(member)) = member(state_dir).try_read() else {
+        return None;
+    };
     if !member.adopted || member.cluster == cluster {
         return None;
     }

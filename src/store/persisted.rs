@@ -17,8 +17,24 @@ use super::file::{RawFile, StateFile};
 /// The delay before a failed write is retried.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// A sequence number and a value. `None` removes the file.
-type Update<T = Vec<u8>> = (u64, Option<T>);
+/// One version of a state file's value.
+#[derive(Debug, Clone)]
+struct Update<T> {
+    /// Grows with every change.
+    sequence: u64,
+    /// `None` removes the file.
+    value: Option<T>,
+}
+
+impl<T> Update<T> {
+    /// Returns the version before any change, which needs no write.
+    fn initial(value: Option<T>) -> Self {
+        Self { sequence: 0, value }
+    }
+}
+
+/// An update as the bytes to write.
+type EncodedUpdate = Update<Vec<u8>>;
 
 /// How far the writer has got, in sequence numbers.
 #[derive(Debug, Default)]
@@ -38,9 +54,10 @@ pub struct Persisted<T> {
 
 impl<T> Default for Persisted<T> {
     fn default() -> Self {
+        let (_, written) = watch::channel(Progress::default());
         Self {
-            wanted: watch::Sender::new((0, None)),
-            written: watch::channel(Progress::default()).1,
+            wanted: watch::Sender::new(Update::initial(None)),
+            written,
         }
     }
 }
@@ -53,10 +70,11 @@ impl<T: Clone + PartialEq + Send + Sync + 'static> Persisted<T> {
     pub fn open(file: StateFile<T>, warn: Option<fn(&StoreError)>) -> Self {
         let Some(warn) = warn else {
             return Self {
-                wanted: watch::Sender::new((0, file.read())),
+                wanted: watch::Sender::new(Update::initial(file.read())),
                 ..Self::default()
             };
         };
+
         let raw = file.raw.clone();
         Self::spawn(&file, warn, move |content| match content {
             Some(content) => raw.write(content),
@@ -64,21 +82,25 @@ impl<T: Clone + PartialEq + Send + Sync + 'static> Persisted<T> {
         })
     }
 
-    /// Uses two tasks, so that a stalled `state_dir` does not hold up the journal.
+    /// Reads the file and starts its writer. `write` replaces the file in `state_dir`, or removes it if given `None`.
+    ///
+    /// Each update passes through two tasks, so that a stalled `state_dir` does not hold up the journal.
     fn spawn(
         file: &StateFile<T>,
         warn: fn(&StoreError),
         write: impl Fn(Option<&[u8]>) -> Result<(), StoreError> + Send + Sync + 'static,
     ) -> Self {
-        let (wanted, updates) = watch::channel((0, file.read()));
+        let (wanted, updates) = watch::channel(Update::initial(file.read()));
         if file.has_pending_update() {
-            wanted.send_modify(|(sequence, _)| *sequence += 1);
+            // The value came from the journal. Count it as a change, so that it reaches `state_dir`.
+            wanted.send_modify(|update| update.sequence += 1);
         }
+
         let journal = Arc::new(Journal {
             file: file.journal.clone(),
             sequence: Mutex::new(0),
         });
-        let (forward, journaled) = watch::channel((0, None));
+        let (forward, journaled) = watch::channel(Update::initial(None));
         let (progress, written) = watch::channel(Progress::default());
         tokio::spawn(journal_updates(
             journal.clone(),
@@ -87,15 +109,19 @@ impl<T: Clone + PartialEq + Send + Sync + 'static> Persisted<T> {
             forward,
             progress.clone(),
         ));
-        let store =
-            move |(sequence, content): Update| write(content.as_deref()).and_then(|()| journal.discard(sequence));
+
+        let store = move |update: EncodedUpdate| {
+            write(update.value.as_deref())?;
+            journal.discard(update.sequence)
+        };
         tokio::spawn(store_updates(Arc::new(store), journaled, progress, warn));
+
         Self { wanted, written }
     }
 
     /// Returns the latest value, whether or not it has been written.
     pub fn get(&self) -> Option<T> {
-        self.wanted.borrow().1.clone()
+        self.wanted.borrow().value.clone()
     }
 
     /// Sets or clears the value without blocking. An unchanged value is not written again.
@@ -115,85 +141,108 @@ impl<T: Clone + PartialEq + Send + Sync + 'static> Persisted<T> {
         });
     }
 
-    fn replace(&self, next: impl FnOnce(Option<&T>) -> Option<T>) {
-        self.wanted.send_if_modified(|(sequence, value)| {
-            let next = next(value.as_ref());
-            let changed = next != *value;
-            (*sequence, *value) = (*sequence + u64::from(changed), next);
+    /// Atomically computes the next value from the current one, and wakes the writer if they differ.
+    fn replace(&self, compute: impl FnOnce(Option<&T>) -> Option<T>) {
+        self.wanted.send_if_modified(|current| {
+            let next = compute(current.value.as_ref());
+            let changed = next != current.value;
+
+            current.value = next;
+            if changed {
+                current.sequence += 1;
+            }
             changed
         });
     }
 
     /// Waits until `state_dir` has the latest value. Returns false if there is no writer.
     pub async fn stored(&self) -> bool {
-        let latest = self.wanted.borrow().0;
-        self.written
-            .clone()
-            .wait_for(|progress| progress.stored >= latest)
-            .await
-            .is_ok()
+        let latest = self.wanted.borrow().sequence;
+        let mut written = self.written.clone();
+        written.wait_for(|progress| progress.stored >= latest).await.is_ok()
     }
 
     /// Waits until a restarted agent would read the latest value. Returns false after `limit`.
     pub async fn recoverable_within(&self, limit: Duration) -> bool {
-        let latest = self.wanted.borrow().0;
+        let latest = self.wanted.borrow().sequence;
         let mut written = self.written.clone();
-        matches!(
-            timeout(limit, written.wait_for(|progress| progress.recoverable >= latest)).await,
-            Ok(Ok(_))
-        )
+        let recoverable = written.wait_for(|progress| progress.recoverable >= latest);
+        matches!(timeout(limit, recoverable).await, Ok(Ok(_)))
     }
 }
 
+/// Holds the latest update in `run_dir` until `state_dir` has it.
 struct Journal {
+    /// `None` if the state file has no journal.
     file: Option<RawFile>,
     /// The last update written. The lock keeps `discard` from deleting a newer one.
     sequence: Mutex<u64>,
 }
 
 impl Journal {
-    fn write(&self, (sequence, content): &Update) -> bool {
-        let mut written = self.sequence.lock().unwrap_or_else(PoisonError::into_inner);
-        let content = content.as_deref().unwrap_or_default();
-        let succeeded = self.file.as_ref().is_some_and(|file| file.write(content).is_ok());
-        if succeeded {
-            *written = *sequence;
+    /// Replaces the journal's content with `update`, and returns whether that succeeded. A removal leaves it empty.
+    fn write(&self, update: &EncodedUpdate) -> bool {
+        let mut last_written = self.sequence.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(file) = &self.file else {
+            return false;
+        };
+
+        let content = update.value.as_deref().unwrap_or_default();
+        if file.write(content).is_err() {
+            return false;
         }
-        succeeded
+
+        *last_written = update.sequence;
+        true
     }
 
+    /// Removes the journal, unless it holds an update with a sequence number above `up_to`.
     fn discard(&self, up_to: u64) -> Result<(), StoreError> {
-        let written = self.sequence.lock().unwrap_or_else(PoisonError::into_inner);
-        self.file
-            .as_ref()
-            .filter(|_| *written <= up_to)
-            .map_or(Ok(()), |file| file.remove().map(drop))
+        let last_written = self.sequence.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(file) = &self.file
+            && *last_written <= up_to
+        {
+            file.remove()?;
+        }
+        Ok(())
     }
 }
 
+/// Encodes each update and writes it to the journal. Then forwards it to [`store_updates`], even if that write failed.
 async fn journal_updates<T>(
     journal: Arc<Journal>,
     encode: fn(&T) -> String,
     mut updates: watch::Receiver<Update<T>>,
-    forward: watch::Sender<Update>,
+    forward: watch::Sender<EncodedUpdate>,
     progress: watch::Sender<Progress>,
 ) {
     while updates.changed().await.is_ok() {
         let update = {
-            let (sequence, value) = &*updates.borrow_and_update();
-            (*sequence, value.as_ref().map(|value| encode(value).into_bytes()))
+            let latest = updates.borrow_and_update();
+            EncodedUpdate {
+                sequence: latest.sequence,
+                value: latest.value.as_ref().map(|value| encode(value).into_bytes()),
+            }
         };
-        let (journal, entry) = (journal.clone(), update.clone());
-        if journal.file.is_some() && spawn_blocking(move || journal.write(&entry)).await.unwrap_or(false) {
-            progress.send_modify(|progress| progress.recoverable = update.0);
+
+        if journal.file.is_some() {
+            let journal = journal.clone();
+            let entry = update.clone();
+            let is_journaled = spawn_blocking(move || journal.write(&entry)).await.unwrap_or(false);
+            if is_journaled {
+                progress.send_modify(|progress| progress.recoverable = update.sequence);
+            }
         }
+
         forward.send_replace(update);
     }
 }
 
+/// Writes the latest update to `state_dir` with `store`, and retries until that succeeds. Passes the first of a series
+/// of failures to `warn`.
 async fn store_updates(
-    store: Arc<impl Fn(Update) -> Result<(), StoreError> + Send + Sync + 'static>,
-    mut updates: watch::Receiver<Update>,
+    store: Arc<impl Fn(EncodedUpdate) -> Result<(), StoreError> + Send + Sync + 'static>,
+    mut updates: watch::Receiver<EncodedUpdate>,
     progress: watch::Sender<Progress>,
     warn: fn(&StoreError),
 ) {
@@ -203,23 +252,27 @@ async fn store_updates(
             changed = updates.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(RETRY), if failing => {}
         }
-        let (update, store) = (updates.borrow_and_update().clone(), store.clone());
-        let sequence = update.0;
+
+        let update = updates.borrow_and_update().clone();
+        let sequence = update.sequence;
+        let store = store.clone();
         let Ok(result) = spawn_blocking(move || store(update)).await else {
             return;
         };
-        if let Some(error) = result.as_ref().err().filter(|_| !failing) {
-            warn(error);
+
+        if let Err(error) = result {
+            if !failing {
+                warn(&error);
+            }
+            failing = true;
+            continue;
         }
-        failing = result.is_err();
-        if !failing {
-            progress.send_modify(|progress| {
-                *progress = Progress {
-                    stored: sequence,
-                    recoverable: progress.recoverable.max(sequence),
-                };
-            });
-        }
+
+        failing = false;
+        progress.send_modify(|progress| {
+            progress.stored = sequence;
+            progress.recoverable = progress.recoverable.max(sequence);
+        });
     }
 }
 

@@ -1,6 +1,7 @@
 //! Reads encrypted binary logs (`binlog_encryption`). Only mysqld has the key, so `mysqlbinlog` downloads raw copies
 //! from it into a temporary directory.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -75,11 +76,10 @@ impl<'a> Decrypted<'a> {
     /// # Errors
     /// A message if the download or `parse` fails.
     pub fn head<T>(&self, encrypted: &Path, parse: impl Fn(&Path) -> Result<T, Message>) -> Result<T, Message> {
-        // If the header does not parse by then, it never will.
-        let is_full_size = |path: &Path| fs::metadata(path).is_ok_and(|file| file.len() >= HEADER_BYTES);
-        let path = self.download(encrypted, HEADER_BYTES, &|path: &Path| {
-            parse(path).is_ok() || is_full_size(path)
-        })?;
+        // A header that does not parse after `HEADER_BYTES` never will.
+        let is_enough = |partial: &Path| parse(partial).is_ok() || downloaded_bytes(partial) >= HEADER_BYTES;
+        let path = self.download(encrypted, HEADER_BYTES, &is_enough)?;
+
         let header = parse(&path);
         let _ = fs::remove_file(&path);
         header
@@ -91,13 +91,31 @@ impl<'a> Decrypted<'a> {
     /// A message if the download fails.
     pub fn file(&self, encrypted: &Path) -> Result<PathBuf, Message> {
         let length = fs::metadata(encrypted).map_err(|error| error.to_string())?.len();
-        self.download(encrypted, length, &|_: &Path| false)
+        let never_enough = |_: &Path| false;
+        self.download(encrypted, length, &never_enough)
     }
 
-    /// Downloads until the tool exits or `is_enough` accepts the partial file. `length` is the space needed, in bytes.
+    /// Downloads until the tool exits or `is_enough` accepts the partial file, and returns the path of the copy.
+    /// `length` is the space needed, in bytes.
     fn download(&self, encrypted: &Path, length: u64, is_enough: &dyn Fn(&Path) -> bool) -> Result<PathBuf, Message> {
         let name = encrypted.file_name().ok_or("the binlog path has no file name")?;
+        let path = self.prepare_destination(name, length)?;
+
+        let mut child = spawn_tool(&mut self.download_command(name))?;
+        let result = self
+            .send_login(&mut child)
+            .and_then(|()| wait_for_download(&mut child, &path, is_enough));
+
+        // `kill` does nothing if the tool has already exited.
+        let _ = child.kill();
+        let _ = child.wait();
+        result.map(|()| path)
+    }
+
+    /// Prepares the directory for `length` bytes of the binary log `name`. Returns the path that the tool will write.
+    fn prepare_destination(&self, name: &OsStr, length: u64) -> Result<PathBuf, Message> {
         create_private_dir(&self.dir).map_err(|error| format!("{}: {error}", self.dir.display()))?;
+
         // Leave space for the agent's state files.
         if copy_budget(&self.dir) < length {
             return Err(Message::new(format!(
@@ -106,35 +124,31 @@ impl<'a> Decrypted<'a> {
                 length >> 20
             )));
         }
-        let path = self.dir.join(format!("{PREFIX}{}", name.display()));
+
         // A leftover file would be mistaken for the new output.
+        let path = self.dir.join(format!("{PREFIX}{}", name.display()));
         if_exists(fs::remove_file(&path)).map_err(|error| format!("{}: {error}", path.display()))?;
-        let mut command = Command::new(self.client.tool);
-        command.args([
-            "--defaults-file=/dev/stdin",
-            "--read-from-remote-server",
-            "--raw",
-            "--result-file",
-        ]);
-        command.arg(self.dir.join(PREFIX)).arg("--").arg(name);
-        // The tool always reads ~/.mylogin.cnf, and reads it last. It could redirect us to another server.
-        command.env("MYSQL_TEST_LOGIN_FILE", "/dev/null");
-        let mut child = spawn_tool(
-            command
-                .stdin(Stdio::piped())
-                .stdout(Stdio::null())
-                .stderr(Stdio::piped()),
-        )?;
-        let result = self
-            .send_login(&mut child)
-            .and_then(|()| wait_for_download(&mut child, &path, is_enough));
-        // `kill` does nothing if the tool has already exited.
-        let _ = child.kill();
-        let _ = child.wait();
-        result.map(|()| path)
+        Ok(path)
     }
 
-    /// The password goes through a pipe: arguments and environments can be read by others.
+    /// Returns the command that downloads the binary log `name`. It expects the login on its stdin.
+    fn download_command(&self, name: &OsStr) -> Command {
+        let mut command = Command::new(self.client.tool);
+        command.args(["--defaults-file=/dev/stdin", "--read-from-remote-server", "--raw"]);
+        command.arg("--result-file").arg(self.dir.join(PREFIX));
+        command.arg("--").arg(name);
+
+        // The tool always reads ~/.mylogin.cnf, and reads it last. It could redirect us to another server.
+        command.env("MYSQL_TEST_LOGIN_FILE", "/dev/null");
+
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped());
+        command
+    }
+
+    /// Writes the login to the tool's stdin. Others could read a password in its arguments or environment.
     fn send_login(&self, child: &mut Child) -> Result<(), Message> {
         let mut input = child.stdin.take().ok_or("cannot open mysqlbinlog's stdin")?;
         input
@@ -143,30 +157,47 @@ impl<'a> Decrypted<'a> {
     }
 }
 
+/// Waits until the tool succeeds or `is_enough` accepts the partial file at `output`.
+///
+/// # Errors
+/// The tool fails, or the file does not grow for [`STALL_TIMEOUT`].
 fn wait_for_download(child: &mut Child, output: &Path, is_enough: &dyn Fn(&Path) -> bool) -> Result<(), Message> {
-    let (mut length, mut last_progress) = (0, Instant::now());
+    let mut last_length = 0;
+    let mut last_progress = Instant::now();
+
     loop {
-        if let Some(file) = fs::metadata(output).ok().filter(|file| file.len() > length) {
-            (length, last_progress) = (file.len(), Instant::now());
+        let length = downloaded_bytes(output);
+        if length > last_length {
+            last_length = length;
+            last_progress = Instant::now();
         }
-        match child.try_wait().map_err(|error| error.to_string())? {
-            Some(status) if status.success() => return Ok(()),
-            Some(status) => {
-                let stderr = child
-                    .stderr
-                    .take()
-                    .and_then(|stderr| io::read_to_string(stderr).ok())
-                    .unwrap_or_default();
-                return Err(Message::new(format!("{TOOL} failed with {status}: {}", stderr.trim())));
+
+        if let Some(status) = child.try_wait().map_err(|error| error.to_string())? {
+            if status.success() {
+                return Ok(());
             }
-            None if is_enough(output) => return Ok(()),
-            None if last_progress.elapsed() > STALL_TIMEOUT => {
-                return Err(Message::new(format!(
-                    "{TOOL} made no progress for {} s",
-                    STALL_TIMEOUT.as_secs()
-                )));
-            }
-            None => sleep(POLL),
+            let stderr = read_stderr(child).unwrap_or_default();
+            return Err(Message::new(format!("{TOOL} failed with {status}: {}", stderr.trim())));
         }
+
+        if is_enough(output) {
+            return Ok(());
+        }
+        if last_progress.elapsed() > STALL_TIMEOUT {
+            let problem = format!("{TOOL} made no progress for {} s", STALL_TIMEOUT.as_secs());
+            return Err(Message::new(problem));
+        }
+
+        sleep(POLL);
     }
+}
+
+/// Returns the size of a download, or 0 if the file cannot be found yet.
+fn downloaded_bytes(path: &Path) -> u64 {
+    fs::metadata(path).map_or(0, |metadata| metadata.len())
+}
+
+fn read_stderr(child: &mut Child) -> Option<String> {
+    let stderr = child.stderr.take()?;
+    io::read_to_string(stderr).ok()
 }

@@ -75,29 +75,37 @@ fn archives(state_dir: &Path) -> io::Result<Vec<PathBuf>> {
     let Some(entries) = if_exists(fs::read_dir(archive_dir(state_dir)))? else {
         return Ok(Vec::new());
     };
-    let mut all: Vec<PathBuf> = entries
-        .map(|entry| entry.map(|entry| entry.path()))
-        .collect::<io::Result<_>>()?;
-    all.sort();
-    Ok(all)
+
+    let mut paths = Vec::new();
+    for entry in entries {
+        paths.push(entry?.path());
+    }
+    paths.sort();
+    Ok(paths)
 }
 
-fn about(archive: &Path) -> Option<About> {
-    serde_json::from_slice(&fs::read(archive.join("about.json")).ok()?).ok()
+/// Returns the metadata of a copy, or `None` if it is unreadable or malformed.
+fn read_about(archive: &Path) -> Option<About> {
+    let json = fs::read(archive.join("about.json")).ok()?;
+    serde_json::from_slice(&json).ok()
 }
 
 /// Finds an existing copy of exactly this GTID set from this server.
 pub(crate) fn existing(state_dir: &Path, server_uuid: &str, extra: &GtidSet) -> Option<(PathBuf, About)> {
-    let complete = archives(state_dir)
-        .ok()?
-        .into_iter()
-        .rev()
-        .filter(|path| !is_draft(path));
-    complete
-        .filter_map(|path| Some((path.clone(), about(&path)?)))
-        .find(|(_, about)| about.server_uuid == server_uuid && about.extra == *extra)
+    let newest_first = archives(state_dir).ok()?.into_iter().rev();
+    for path in newest_first {
+        if !is_draft(&path)
+            && let Some(about) = read_about(&path)
+            && about.server_uuid == server_uuid
+            && about.extra == *extra
+        {
+            return Some((path, about));
+        }
+    }
+    None
 }
 
+/// Returns whether a copy is unfinished. [`save`] renames it once it is complete.
 fn is_draft(archive: &Path) -> bool {
     archive.extension().is_some_and(|extension| extension == "new")
 }
@@ -116,17 +124,21 @@ pub(crate) fn save(
 ) -> io::Result<(PathBuf, About)> {
     let parent = archive_dir(state_dir);
     create_private_dir(&parent)?;
-    let (draft, path) = (parent.join(format!("{at}.new")), parent.join(at));
+
     // Remove drafts left by an earlier process.
     for stale in archives(state_dir)?.iter().filter(|path| is_draft(path)) {
         fs::remove_dir_all(stale)?;
     }
-    let written = write(&draft, &mut about, parts, tool).and_then(|()| fs::rename(&draft, &path));
+
+    let draft = parent.join(format!("{at}.new"));
+    let path = parent.join(at);
+    let written = write_draft(&draft, &mut about, parts, tool).and_then(|()| fs::rename(&draft, &path));
     if let Err(error) = written {
         let _ = fs::remove_dir_all(&draft);
         return Err(error);
     }
     File::open(&parent)?.sync_all()?;
+
     remove_oldest(state_dir, &path)?;
     Ok((path, about))
 }
@@ -139,30 +151,32 @@ fn create_private_file(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
 }
 
-fn write(draft: &Path, about: &mut About, parts: &[Part], tool: &Path) -> io::Result<()> {
+/// Writes and syncs all files of a copy in the directory `draft`. Decoding stops at the first part that cannot be
+/// decoded in full, and `about.not_decoded` then says why.
+fn write_draft(draft: &Path, about: &mut About, parts: &[Part], tool: &Path) -> io::Result<()> {
     create_private_dir(draft)?;
+
     for part in parts {
-        let name = part
-            .file
-            .file_name()
-            .ok_or_else(|| io::Error::other("the binlog path has no file name"))?;
-        let raw = draft.join(name);
-        excerpt(
-            &part.source,
-            part.head,
-            &part.ranges,
-            create_private_file(&raw)?,
-            &|| false,
-        )?;
-        let mut text = name.to_owned();
-        text.push(".txt");
+        let Some(name) = part.file.file_name() else {
+            return Err(io::Error::other("the binlog path has no file name"));
+        };
+
+        let raw_path = draft.join(name);
+        let raw_file = create_private_file(&raw_path)?;
+        let never_cancelled = || false;
+        excerpt(&part.source, part.head, &part.ranges, raw_file, &never_cancelled)?;
+
         if about.not_decoded.is_none() {
-            about.not_decoded = decode(&raw, &draft.join(text), tool)?;
+            let mut text_name = name.to_owned();
+            text_name.push(".txt");
+            about.not_decoded = decode(&raw_path, &draft.join(text_name), tool)?;
         }
     }
-    let mut file = create_private_file(&draft.join("about.json"))?;
-    file.write_all(&serde_json::to_vec_pretty(about)?)?;
-    file.sync_all()?;
+
+    let mut about_file = create_private_file(&draft.join("about.json"))?;
+    about_file.write_all(&serde_json::to_vec_pretty(about)?)?;
+    about_file.sync_all()?;
+
     File::open(draft)?.sync_all()
 }
 
@@ -171,47 +185,53 @@ fn write(draft: &Path, about: &mut About, parts: &[Part], tool: &Path) -> io::Re
 /// # Errors
 /// An I/O error on the copy's file system, which fails the whole copy.
 fn decode(raw: &Path, text: &Path, tool: &Path) -> io::Result<Option<Message>> {
+    let hint = format!("run {TOOL} on the copy");
+
     // The tool holds each event in memory, beside a running mysqld.
     if fs::metadata(raw)?.len() > MAX_DECODE_BYTES {
-        return Ok(Some(
-            Message::new("the copy is too large to decode automatically").with_hint(format!("run {TOOL} on the copy")),
-        ));
+        let reason = Message::new("the copy is too large to decode automatically");
+        return Ok(Some(reason.with_hint(hint)));
     }
-    let mut command = Command::new(tool);
-    command.args(["--no-defaults", "--verbose", "--base64-output=DECODE-ROWS"]);
-    // The tool extracts the files of `LOAD DATA` statements, by default into /tmp.
-    command
-        .arg("--local-load")
-        .arg(raw.with_file_name(""))
-        .arg("--")
-        .arg(raw);
-    let mut child = match spawn_tool(
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null()),
-    ) {
+
+    let mut child = match spawn_tool(&mut decode_command(raw, tool)) {
         Ok(child) => child,
         // Not an error: the raw copy is intact.
-        Err(why) => {
-            return Ok(Some(
-                why.map_text(|why| format!("the copy was not decoded ({why})"))
-                    .with_hint(format!("run {TOOL} on the copy")),
-            ));
+        Err(error) => {
+            let reason = error.map_text(|why| format!("the copy was not decoded ({why})"));
+            return Ok(Some(reason.with_hint(hint)));
         }
     };
-    let is_complete = save_output(&mut child, text);
+
     // After EOF the tool may still be exiting, and killing it would look like a failure.
-    if !matches!(is_complete, Ok(true)) {
+    let saved = save_output(&mut child, text);
+    if !matches!(saved, Ok(SavedOutput::Complete)) {
         let _ = child.kill();
     }
     let status = child.wait()?;
-    if !is_complete? {
-        return Ok(Some(Message::new(format!(
-            "the decoded text is truncated after {MAX_DECODE_BYTES} bytes"
-        ))));
-    }
-    Ok((!status.success()).then(|| Message::new(format!("{TOOL} failed with {status}"))))
+
+    let reason = match saved? {
+        SavedOutput::Complete if status.success() => return Ok(None),
+        SavedOutput::Complete => format!("{TOOL} failed with {status}"),
+        SavedOutput::Truncated => format!("the decoded text is truncated after {MAX_DECODE_BYTES} bytes"),
+    };
+    Ok(Some(Message::new(reason)))
+}
+
+/// Returns the command that prints the binary log `raw` as text.
+fn decode_command(raw: &Path, tool: &Path) -> Command {
+    let mut command = Command::new(tool);
+    command.args(["--no-defaults", "--verbose", "--base64-output=DECODE-ROWS"]);
+
+    // The tool extracts the files of `LOAD DATA` statements, by default into /tmp.
+    let copy_directory = raw.with_file_name("");
+    command.arg("--local-load").arg(copy_directory);
+
+    command.arg("--").arg(raw);
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null());
+    command
 }
 
 fn spawn_tool(command: &mut Command) -> Result<Child, Message> {
@@ -221,32 +241,47 @@ fn spawn_tool(command: &mut Command) -> Result<Child, Message> {
     })
 }
 
-/// Saves up to [`MAX_DECODE_BYTES`] of the tool's output. Returns whether that was all of it.
-fn save_output(child: &mut Child, path: &Path) -> io::Result<bool> {
-    let mut output = child
-        .stdout
-        .take()
-        .ok_or_else(|| io::Error::other("the tool's output is not piped"))?;
+/// How much of the tool's output was saved.
+enum SavedOutput {
+    Complete,
+    Truncated,
+}
+
+/// Saves up to [`MAX_DECODE_BYTES`] of the tool's output at `path`.
+fn save_output(child: &mut Child, path: &Path) -> io::Result<SavedOutput> {
+    let Some(mut output) = child.stdout.take() else {
+        return Err(io::Error::other("the tool's output is not piped"));
+    };
+
     let mut file = create_private_file(path)?;
-    io::copy(&mut (&mut output).take(MAX_DECODE_BYTES), &mut file)?;
+    io::copy(&mut output.by_ref().take(MAX_DECODE_BYTES), &mut file)?;
     file.sync_all()?;
-    Ok(output.read(&mut [0])? == 0)
+
+    let has_more = output.read(&mut [0])? > 0;
+    if has_more {
+        Ok(SavedOutput::Truncated)
+    } else {
+        Ok(SavedOutput::Complete)
+    }
 }
 
 /// Removes the oldest copies beyond the count and size limits, but never `newest`.
 fn remove_oldest(state_dir: &Path, newest: &Path) -> io::Result<()> {
-    let all = archives(state_dir)?;
-    let mut bytes = 0;
-    let limit = copy_budget(state_dir).max(MAX_TOTAL_BYTES);
-    for (newer, path) in all.iter().rev().enumerate() {
-        bytes += size(path)?;
-        if path != newest && (newer >= MAX_ARCHIVES || bytes > limit) {
+    let newest_first = archives(state_dir)?.into_iter().rev();
+    let max_bytes = copy_budget(state_dir).max(MAX_TOTAL_BYTES);
+
+    let mut total_bytes = 0;
+    for (newer_copies, path) in newest_first.enumerate() {
+        total_bytes += size(&path)?;
+        let exceeds_limit = newer_copies >= MAX_ARCHIVES || total_bytes > max_bytes;
+        if exceeds_limit && path != newest {
             fs::remove_dir_all(path)?;
         }
     }
     Ok(())
 }
 
+/// Returns the total size of the files in `dir`, in bytes.
 fn size(dir: &Path) -> io::Result<u64> {
     fs::read_dir(dir)?.map(|entry| Ok(entry?.metadata()?.len())).sum()
 }

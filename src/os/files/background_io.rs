@@ -30,21 +30,28 @@ impl<T: Send + 'static> BackgroundIo<T> {
     /// Starts `work` and waits briefly. If an earlier job is pending, waits for that instead. Returns `None` on a
     /// timeout. A later call then gets the result or, if it is stale, starts again.
     pub(crate) async fn run(&mut self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-        let until = Instant::now() + IO_TIMEOUT;
-        if let Some((stale, _)) = self
-            .running
-            .as_mut()
-            .filter(|(_, started)| clock::now().since(*started) > STALE)
+        let deadline = Instant::now() + IO_TIMEOUT;
+
+        // A stale job must finish before another can start, although its result is discarded.
+        if let Some((job, started)) = &mut self.running
+            && clock::now().since(*started) > STALE
         {
-            let _ = timeout_at(until, stale).await.ok()?;
+            if timeout_at(deadline, job).await.is_err() {
+                return None;
+            }
             self.running = None;
         }
-        let (running, _) = self
+
+        let (job, _started) = self
             .running
             .get_or_insert_with(|| (tokio::task::spawn_blocking(work), clock::now()));
-        let done = timeout_at(until, running).await.ok()?;
+        let Ok(result) = timeout_at(deadline, job).await else {
+            // The job stays pending for the next call.
+            return None;
+        };
+
         self.running = None;
-        done.ok()
+        result.ok()
     }
 }
 

@@ -14,48 +14,59 @@ use tokio::time::{sleep, timeout};
 
 /// The longest time between notifications. inotify misses a mount over the directory, and writes from other hosts.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The time from a change to its notification. It merges bursts, and lets a subcommand finish what it does after writing
-/// its file. It is also the polling interval while the directory is missing or inotify is unavailable.
+/// The time from a change to its notification. It merges bursts, and lets a subcommand finish what it does after
+/// writing its file. It is also the polling interval while the directory is missing or inotify is unavailable.
 const DELAY: Duration = Duration::from_millis(100);
 
 /// Returns a channel that signals whenever a file in `directory` may have been written, renamed or removed. It never
 /// closes. Must run within tokio.
 pub(crate) fn changes(directory: PathBuf) -> watch::Receiver<()> {
     let (sender, receiver) = watch::channel(());
-    tokio::spawn(async move {
-        let events = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)
-            .ok()
-            .map(Arc::new);
-        #[expect(
-            deprecated,
-            reason = "its replacement is unsafe; an OwnedFd keeps its descriptor, as required"
-        )]
-        let events = events.and_then(|events| AsyncFd::new(events).ok());
-        loop {
-            // Watch before notifying, so that no change after a receiver's read is missed.
-            let watching = add_watch(events.as_ref(), &directory).await;
-            sender.send_replace(());
-            if let Some(events) = watching {
-                let _ = timeout(RECHECK_INTERVAL, next_events(events)).await;
-            }
-            sleep(DELAY).await;
-        }
-    });
+    tokio::spawn(notify_changes(directory, sender));
     receiver
 }
 
+/// Signals `sender` after each change, and after [`RECHECK_INTERVAL`] without one. Polls if `directory` cannot be
+/// watched.
+async fn notify_changes(directory: PathBuf, sender: watch::Sender<()>) {
+    let events = open_inotify().ok();
+
+    loop {
+        // Watch before notifying, so that no change after a receiver's read is missed.
+        let is_watched = match &events {
+            Some(events) => add_watch(events, &directory).await.is_ok(),
+            None => false,
+        };
+        sender.send_replace(());
+
+        if is_watched && let Some(events) = &events {
+            let _ = timeout(RECHECK_INTERVAL, next_events(events)).await;
+        }
+        sleep(DELAY).await;
+    }
+}
+
+/// An inotify instance, which becomes readable when it has events.
 type Events = AsyncFd<Arc<OwnedFd>>;
 
+fn open_inotify() -> io::Result<Events> {
+    let inotify = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
+    #[expect(
+        deprecated,
+        reason = "its replacement is unsafe; an OwnedFd keeps its descriptor, as required"
+    )]
+    AsyncFd::new(Arc::new(inotify))
+}
+
 /// Watches the directory that is at this path now. The lookup can block on a stalled disk.
-async fn add_watch<'a>(events: Option<&'a Events>, directory: &Path) -> Option<&'a Events> {
-    let (inotify, directory) = (events?.get_ref().clone(), directory.to_owned());
-    let files = WatchFlags::CREATE | WatchFlags::CLOSE_WRITE | WatchFlags::MOVE | WatchFlags::DELETE;
-    let flags = files | WatchFlags::MOVE_SELF | WatchFlags::DELETE_SELF;
-    spawn_blocking(move || inotify::add_watch(inotify, directory, flags))
-        .await
-        .ok()?
-        .ok()?;
-    events
+async fn add_watch(events: &Events, directory: &Path) -> io::Result<()> {
+    let file_changes = WatchFlags::CREATE | WatchFlags::CLOSE_WRITE | WatchFlags::MOVE | WatchFlags::DELETE;
+    let directory_changes = WatchFlags::MOVE_SELF | WatchFlags::DELETE_SELF;
+
+    let inotify = events.get_ref().clone();
+    let directory = directory.to_owned();
+    spawn_blocking(move || inotify::add_watch(inotify, directory, file_changes | directory_changes)).await??;
+    Ok(())
 }
 
 /// Waits for events and discards them.

@@ -22,6 +22,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -37,8 +38,20 @@ use mysql_ha_core::model::time::Moment;
 /// Bytes in the file.
 pub const SIZE: usize = 112;
 const MAGIC: &[u8; 8] = b"MYHALS01";
-const ID: usize = 36;
 
+// The position of each field. The module's documentation describes them.
+const SEQUENCE: Range<usize> = 8..16;
+const DEADLINE: Range<usize> = 16..24;
+const PID: Range<usize> = 24..28;
+const BUDGET: Range<usize> = 28..32;
+const BOOT_ID: Range<usize> = 32..68;
+const INSTANCE_ID: Range<usize> = 68..104;
+const CHECKSUM: Range<usize> = 104..SIZE;
+
+/// How often a file with a wrong checksum is read before it counts as corrupt.
+const READ_ATTEMPTS: usize = 16;
+
+/// The content of the lease file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseState {
     /// Counts writes.
@@ -46,7 +59,7 @@ pub struct LeaseState {
     /// When the server must be read-only; none while no lease is held.
     pub until: Option<Moment>,
     pub pid: u32,
-    /// How long before `until` the agent starts to fence, if it says.
+    /// How long before `until` the agent starts to fence. `None` if the agent did not record it.
     pub budget: Option<Duration>,
     /// The boot that `until` refers to.
     pub boot_id: String,
@@ -56,8 +69,11 @@ pub struct LeaseState {
 impl LeaseState {
     /// Returns the time left on the lease. `None` if there is no lease, it has expired, or it is from another boot.
     pub fn left(&self, boot_id: &str, now: Moment) -> Option<Duration> {
-        let until = self.until.filter(|until| self.boot_id == boot_id && *until > now)?;
-        Some(until.until(now))
+        let deadline = self.until?;
+        if self.boot_id != boot_id || deadline <= now {
+            return None;
+        }
+        Some(deadline.until(now))
     }
 
     /// Returns when fencing starts, if there is a lease. `budget` applies unless the file has one.
@@ -65,20 +81,23 @@ impl LeaseState {
         Some(self.until? - self.budget.unwrap_or(budget))
     }
 
+    /// Returns the file's content, including its checksum.
     pub fn encode(&self) -> [u8; SIZE] {
+        let deadline = self.until.map_or(0, |moment| moment.0);
+        let budget = self.budget.unwrap_or(Duration::ZERO);
+        let budget_ms = u32::try_from(budget.as_millis()).unwrap_or(u32::MAX);
+
         let mut bytes = [0; SIZE];
-        bytes[..8].copy_from_slice(MAGIC);
-        bytes[8..16].copy_from_slice(&self.sequence.to_le_bytes());
-        bytes[16..24].copy_from_slice(&self.until.map_or(0, |moment| moment.0).to_le_bytes());
-        bytes[24..28].copy_from_slice(&self.pid.to_le_bytes());
-        let budget_ms = self
-            .budget
-            .map_or(0, |budget| u32::try_from(budget.as_millis()).unwrap_or(u32::MAX));
-        bytes[28..32].copy_from_slice(&budget_ms.to_le_bytes());
-        put_id(&mut bytes[32..32 + ID], &self.boot_id);
-        put_id(&mut bytes[68..68 + ID], &self.instance);
-        let sum = checksum(&bytes[..104]);
-        bytes[104..].copy_from_slice(&sum.to_le_bytes());
+        bytes[..MAGIC.len()].copy_from_slice(MAGIC);
+        bytes[SEQUENCE].copy_from_slice(&self.sequence.to_le_bytes());
+        bytes[DEADLINE].copy_from_slice(&deadline.to_le_bytes());
+        bytes[PID].copy_from_slice(&self.pid.to_le_bytes());
+        bytes[BUDGET].copy_from_slice(&budget_ms.to_le_bytes());
+        put_id(&mut bytes[BOOT_ID], &self.boot_id);
+        put_id(&mut bytes[INSTANCE_ID], &self.instance);
+
+        let sum = checksum(&bytes[..CHECKSUM.start]);
+        bytes[CHECKSUM].copy_from_slice(&sum.to_le_bytes());
         bytes
     }
 
@@ -88,26 +107,36 @@ impl LeaseState {
     /// [`io::ErrorKind::InvalidData`] if the format or checksum is wrong.
     pub fn decode(bytes: &[u8]) -> io::Result<Self> {
         let invalid = |why: &str| io::Error::new(io::ErrorKind::InvalidData, why);
-        if bytes.len() != SIZE || &bytes[..8] != MAGIC {
+        if bytes.len() != SIZE || !bytes.starts_with(MAGIC) {
             return Err(invalid("unrecognised lease file format"));
         }
-        if number(&bytes[104..]) != checksum(&bytes[..104]) {
+        if get_number(&bytes[CHECKSUM]) != checksum(&bytes[..CHECKSUM.start]) {
             return Err(invalid("checksum mismatch: partial write or corrupt file"));
         }
-        let until = number(&bytes[16..24]);
+
+        let until = match get_number(&bytes[DEADLINE]) {
+            0 => None,
+            nanos => Some(Moment(nanos)),
+        };
+        let budget = match get_number(&bytes[BUDGET]) {
+            0 => None,
+            millis => Some(Duration::from_millis(millis)),
+        };
+
         Ok(Self {
-            sequence: number(&bytes[8..16]),
-            until: (until != 0).then_some(Moment(until)),
-            pid: number(&bytes[24..28]) as u32,
-            budget: Some(Duration::from_millis(number(&bytes[28..32]))).filter(|budget| !budget.is_zero()),
-            boot_id: get_id(&bytes[32..32 + ID]),
-            instance: get_id(&bytes[68..68 + ID]),
+            sequence: get_number(&bytes[SEQUENCE]),
+            until,
+            pid: get_number(&bytes[PID]) as u32,
+            budget,
+            boot_id: get_id(&bytes[BOOT_ID]),
+            instance: get_id(&bytes[INSTANCE_ID]),
         })
     }
 }
 
+/// Copies as much of `id` as fits to the start of `buffer`.
 fn put_id(buffer: &mut [u8], id: &str) {
-    let length = id.len().min(ID);
+    let length = id.len().min(buffer.len());
     buffer[..length].copy_from_slice(&id.as_bytes()[..length]);
 }
 
@@ -115,23 +144,31 @@ fn get_id(buffer: &[u8]) -> String {
     String::from_utf8_lossy(buffer).trim_end_matches('\0').to_owned()
 }
 
-fn number(bytes: &[u8]) -> u64 {
-    bytes.iter().rev().fold(0, |all, byte| all << 8 | u64::from(*byte))
+/// Decodes a little-endian integer of up to eight bytes.
+fn get_number(bytes: &[u8]) -> u64 {
+    let mut padded = [0; 8];
+    padded[..bytes.len()].copy_from_slice(bytes);
+    u64::from_le_bytes(padded)
 }
 
 /// Returns the files in `run_dir` with a valid lease at `now`, under any agent name.
 pub fn valid_leases(run_dir: &Path, boot_id: &str, now: Moment) -> Vec<(PathBuf, LeaseState)> {
-    let files = fs::read_dir(run_dir)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|file| file.path());
-    let leases = files.filter(|path| path.extension().is_some_and(|extension| extension == "lease"));
-    let valid_lease = |path: PathBuf| {
-        let state = read(&path).ok()??;
-        state.left(boot_id, now).is_some().then_some((path, state))
+    let Ok(entries) = fs::read_dir(run_dir) else {
+        return Vec::new();
     };
-    leases.filter_map(valid_lease).collect()
+
+    let mut leases = Vec::new();
+    for entry in entries.flatten() {
+        let path = entry.path();
+        let is_lease_file = path.extension().is_some_and(|extension| extension == "lease");
+        if is_lease_file
+            && let Ok(Some(state)) = read(&path)
+            && state.left(boot_id, now).is_some()
+        {
+            leases.push((path, state));
+        }
+    }
+    leases
 }
 
 /// The agent's write handle to the lease file.
@@ -157,10 +194,11 @@ impl LeaseFile {
     /// The file or directory cannot be created. The agent can run without it, but the guard then sees no lease.
     pub fn open(path: &Path, boot_id: &str, instance: &str) -> io::Result<Self> {
         let file = create(path).map_err(|error| with_path(path, &error))?;
-        let (sequence, stored) = read_from(&file)
-            .ok()
-            .flatten()
-            .map_or((0, None), |old| (old.sequence, old.until));
+
+        let previous = read_from(&file).ok().flatten();
+        let sequence = previous.as_ref().map_or(0, |lease| lease.sequence);
+        let stored = previous.and_then(|lease| lease.until);
+
         let state = LeaseState {
             sequence,
             until: None,
@@ -191,31 +229,50 @@ impl LeaseFile {
     pub fn write(&mut self, until: Option<Moment>) -> io::Result<()> {
         self.state.sequence += 1;
         self.state.until = until;
+        self.store_state().map_err(|error| with_path(&self.path, &error))
+    }
+
+    /// Writes the state in place. Switches to a new file if the old one was replaced, or is stuck at a later deadline.
+    fn store_state(&mut self) -> io::Result<()> {
         // Write even a deleted file: the guard still has it open, and its space is already allocated.
-        let written = self
-            .file
-            .write_all_at(&self.state.encode(), 0)
-            .map(|()| self.stored = until);
-        let result = match written {
-            _ if self.is_replaced() => self.recreate(),
-            // A missed renewal only makes the guard fence early. A later deadline must not stay in place.
-            Err(_) if until < self.stored => fs::remove_file(&self.path).and_then(|()| self.recreate()),
-            written => written,
-        };
-        result.map_err(|error| with_path(&self.path, &error))
+        let written = self.file.write_all_at(&self.state.encode(), 0);
+        if written.is_ok() {
+            self.stored = self.state.until;
+        }
+
+        if self.is_replaced() {
+            return self.recreate();
+        }
+
+        // A missed renewal only makes the guard fence early. A later deadline must not stay in place. `None`, which
+        // means no lease, compares as earlier than any deadline.
+        let file_has_later_deadline = self.state.until < self.stored;
+        if written.is_err() && file_has_later_deadline {
+            fs::remove_file(&self.path)?;
+            return self.recreate();
+        }
+
+        written
     }
 
     /// Returns whether an operator or a `/run` cleaner removed or replaced the file.
     fn is_replaced(&self) -> bool {
-        let id = |metadata: io::Result<fs::Metadata>| metadata.ok().map(|metadata| (metadata.dev(), metadata.ino()));
-        id(fs::metadata(&self.path)).is_none_or(|current| Some(current) != id(self.file.metadata()))
+        let Ok(at_path) = fs::metadata(&self.path) else {
+            return true;
+        };
+        let Ok(opened) = self.file.metadata() else {
+            return true;
+        };
+        at_path.dev() != opened.dev() || at_path.ino() != opened.ino()
     }
 
     /// Switches to a new file, but only once it holds the lease.
     fn recreate(&mut self) -> io::Result<()> {
         let file = create(&self.path)?;
         file.write_all_at(&self.state.encode(), 0)?;
-        (self.file, self.stored) = (file, self.state.until);
+
+        self.file = file;
+        self.stored = self.state.until;
         Ok(())
     }
 }
@@ -227,9 +284,12 @@ fn with_path(path: &Path, error: &io::Error) -> io::Error {
 /// Opens or creates the file, preallocates it, and takes the presence lock. A failed lock only makes the guard log a
 /// warning. It means a file system without locks, or a second agent, which the `state_dir` lock rejects anyway.
 fn create(path: &Path) -> io::Result<File> {
-    path.parent().map_or(Ok(()), private::create_dir)?;
+    if let Some(directory) = path.parent() {
+        private::create_dir(directory)?;
+    }
     let file = private::open(path)?;
     let _ = presence::lock(&file);
+
     // Reserve the block now, if supported, so that a disk that fills later cannot fail a renewal.
     let _ = fallocate(&file, FallocateFlags::KEEP_SIZE, 0, SIZE as u64);
     Ok(file)
@@ -256,14 +316,21 @@ impl LeaseReader {
         if matches!(result, Ok(Some(_))) {
             return result;
         }
-        let last = self.last.as_ref().and_then(|file| read_from(file).ok()?);
-        last.map_or(result, |state| Ok(Some(state)))
+
+        if let Some(file) = &self.last
+            && let Ok(Some(state)) = read_from(file)
+        {
+            return Ok(Some(state));
+        }
+        result
     }
 
+    /// Reads the file that is at `path` now, and keeps it open if it is valid. `None` if it is missing or blank.
     fn read_path(&mut self, path: &Path) -> io::Result<Option<LeaseState>> {
         let Some(file) = if_exists(File::open(path))? else {
             return Ok(None);
         };
+
         let state = read_from(&file)?;
         if state.is_some() {
             self.last = Some(Arc::new(file));
@@ -272,22 +339,26 @@ impl LeaseReader {
     }
 }
 
-/// Returns `None` if the agent created the file but never wrote to it.
+/// Reads an open lease file, and retries a torn read. Returns `None` if the agent created it but never wrote to it.
 fn read_from(file: &File) -> io::Result<Option<LeaseState>> {
-    let (mut bytes, mut tries) = ([0; SIZE], 0);
+    let mut buffer = [0; SIZE];
+    let mut attempts = 0;
+
     loop {
-        let length = file.read_at(&mut bytes, 0)?;
-        if bytes[..length].iter().all(|byte| *byte == 0) {
+        attempts += 1;
+        let length = file.read_at(&mut buffer, 0)?;
+        let content = &buffer[..length];
+        if content.iter().all(|byte| *byte == 0) {
             return Ok(None);
         }
-        let state = LeaseState::decode(&bytes[..length]);
-        tries += 1;
+
         // A read that overlapped a write fails only the checksum.
-        let may_be_torn = state.is_err() && length == SIZE && bytes.starts_with(MAGIC);
-        if !may_be_torn || tries == 16 {
-            return state.map(Some);
+        let may_be_torn = length == SIZE && content.starts_with(MAGIC);
+        match LeaseState::decode(content) {
+            Ok(state) => return Ok(Some(state)),
+            Err(_) if may_be_torn && attempts < READ_ATTEMPTS => std::thread::yield_now(),
+            Err(error) => return Err(error),
         }
-        std::thread::yield_now();
     }
 }
 

@@ -24,6 +24,13 @@ use mysql_ha_core::model::time::Moment;
 
 /// Size of the record in each file, in bytes.
 const RECORD_BYTES: usize = 512;
+/// The offset of the record that holds the file's line of text.
+const LINE_OFFSET: u64 = 0;
+/// The offset of the record that holds the fingerprints.
+const FINGERPRINTS_OFFSET: u64 = RECORD_BYTES as u64;
+
+/// How often the line is read before it counts as corrupt.
+const READ_ATTEMPTS: usize = 3;
 
 /// `run_dir/<cluster>-<name>.guard`, held by the guard.
 pub fn guard_path(run_dir: &Path, cluster: &str, name: &str) -> PathBuf {
@@ -106,12 +113,8 @@ impl StopFile {
     /// Returns the record, or `None` if it is missing or cannot be read in time.
     pub async fn read(&self) -> Option<BeingStopped> {
         let path = self.path.clone();
-        self.io
-            .lock()
-            .await
-            .run(move || BeingStopped::read(&path))
-            .await
-            .flatten()
+        let mut io = self.io.lock().await;
+        io.run(move || BeingStopped::read(&path)).await.flatten()
     }
 }
 
@@ -122,7 +125,8 @@ impl StopFile {
 /// The file cannot be written: `run_dir` is missing (no agent has run since boot) or belongs to another user.
 pub fn write_stop_record(path: &Path, incarnation: &str, now: Moment) -> io::Result<()> {
     // The agent may read concurrently. The checksum exposes a partial write.
-    private::open(path)?.write_all_at(&encode(&format!("{incarnation} {}", now.0)), 0)
+    let record = encode(&format!("{incarnation} {}", now.0));
+    private::open(path)?.write_all_at(&record, LINE_OFFSET)
 }
 
 /// Locks an open file. Returns `false` if another process holds the lock.
@@ -140,10 +144,15 @@ pub fn lock(file: &File) -> io::Result<bool> {
 /// Returns the pid of the process that has locked `path`, if any. Does not take the lock.
 pub fn holder(path: &Path) -> Option<u32> {
     let file = File::open(path).ok()?;
-    let lock_info = fcntl_getlk(&file, &Flock::from(FlockType::WriteLock)).ok()??;
-    lock_info
-        .pid
-        .and_then(|pid| u32::try_from(pid.as_raw_nonzero().get()).ok())
+    u32::try_from(locking_pid(&file)?).ok()
+}
+
+/// Returns the pid of another process that has locked `file`. `None` if there is none, or it cannot be determined.
+fn locking_pid(file: &File) -> Option<i32> {
+    let Ok(Some(conflicting_lock)) = fcntl_getlk(file, &Flock::from(FlockType::WriteLock)) else {
+        return None;
+    };
+    conflicting_lock.pid.map(|pid| pid.as_raw_nonzero().get())
 }
 
 /// A file that this process keeps locked. It contains one line of text.
@@ -164,15 +173,15 @@ impl Presence {
             private::create_dir(dir).map_err(with_path)?;
         }
         let file = private::open(path).map_err(with_path)?;
-        if !lock(&file).map_err(with_path)? {
-            let lock_info = fcntl_getlk(&file, &Flock::from(FlockType::WriteLock)).ok().flatten();
-            let pid = lock_info
-                .and_then(|lock_info| lock_info.pid)
-                .map_or(0, |pid| pid.as_raw_nonzero().get());
+
+        let got_lock = lock(&file).map_err(with_path)?;
+        if !got_lock {
+            let pid = locking_pid(&file).unwrap_or(0);
             let text = format!("{}: locked by another process (pid {pid})", path.display());
             return Err(io::Error::new(io::ErrorKind::AddrInUse, text));
         }
-        let previous = read_line(&file, 0).map_err(with_path)?.unwrap_or_default();
+
+        let previous = read_record(&file, LINE_OFFSET).map_err(with_path)?.unwrap_or_default();
         Ok(Self { file, previous })
     }
 
@@ -186,28 +195,36 @@ impl Presence {
     /// # Errors
     /// The write fails.
     pub fn write(&self, text: &str) -> io::Result<()> {
-        self.file.write_all_at(&encode(text), 0)
+        self.file.write_all_at(&encode(text), LINE_OFFSET)
     }
 
     /// Records which secrets this process has loaded, after the line. If that fails, `rotate` refuses to go on.
     pub fn write_fingerprints(&self, text: &str) {
-        let _ = self.file.write_all_at(&encode(text), RECORD_BYTES as u64);
+        let _ = self.file.write_all_at(&encode(text), FINGERPRINTS_OFFSET);
     }
 }
 
 /// Reads the line in the file at `path`. Returns `None` if it is missing or corrupt.
 pub fn line(path: &Path) -> Option<String> {
     let file = File::open(path).ok()?;
+
     // Retry in case the read overlapped a write.
-    (0..3).find_map(|_| read_line(&file, 0).ok().flatten())
+    for _ in 0..READ_ATTEMPTS {
+        if let Ok(Some(line)) = read_record(&file, LINE_OFFSET) {
+            return Some(line);
+        }
+    }
+    None
 }
 
-/// Reads what [`Presence::write_fingerprints`] wrote.
+/// Reads what [`Presence::write_fingerprints`] wrote. Returns `None` if it is missing or corrupt.
 pub fn fingerprints(path: &Path) -> Option<String> {
-    read_line(&File::open(path).ok()?, RECORD_BYTES as u64).ok()?
+    let file = File::open(path).ok()?;
+    read_record(&file, FINGERPRINTS_OFFSET).ok().flatten()
 }
 
-fn read_line(file: &File, offset: u64) -> io::Result<Option<String>> {
+/// Returns the text of the record at `offset`, or `None` if it is missing or corrupt.
+fn read_record(file: &File, offset: u64) -> io::Result<Option<String>> {
     let mut bytes = [0; RECORD_BYTES];
     let length = file.read_at(&mut bytes, offset)?;
     Ok(decode(&bytes[..length]))
@@ -220,10 +237,17 @@ fn encode(text: &str) -> Vec<u8> {
     bytes
 }
 
+/// Reverses [`encode`]. Returns `None` if the record is malformed or its checksum is wrong.
 fn decode(bytes: &[u8]) -> Option<String> {
-    let (sum, text) = std::str::from_utf8(bytes).ok()?.split_once(' ')?;
-    let text = text.trim_end_matches(' ');
-    (u64::from_str_radix(sum, 16).ok()? == checksum(text.as_bytes())).then(|| text.to_owned())
+    let record = std::str::from_utf8(bytes).ok()?;
+    let (checksum_hex, padded_text) = record.split_once(' ')?;
+    let text = padded_text.trim_end_matches(' ');
+
+    let stored_checksum = u64::from_str_radix(checksum_hex, 16).ok()?;
+    if stored_checksum != checksum(text.as_bytes()) {
+        return None;
+    }
+    Some(text.to_owned())
 }
 
 #[cfg(test)]

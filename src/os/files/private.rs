@@ -18,12 +18,16 @@ use super::errors::if_exists;
 const FILE_MODE: u32 = 0o640;
 const DIR_MODE: u32 = 0o750;
 
-const WORLD_WRITE: u32 = 0o002;
-const GROUP_WRITE: u32 = 0o020;
+/// The uid and the gid of root.
+pub(in crate::os) const ROOT: u32 = 0;
+
+pub(in crate::os) const WORLD_WRITE: u32 = 0o002;
+pub(in crate::os) const GROUP_WRITE: u32 = 0o020;
 const STICKY: u32 = 0o1000;
 
-fn untrusted(path: &Path, what: &str, hint: &str) -> Result<(), Message> {
-    Err(Message::new(format!("{} {what}", path.display())).with_hint(hint))
+/// Returns the message that explains why `path` is not trusted.
+fn untrusted(path: &Path, what: &str, hint: &str) -> Message {
+    Message::new(format!("{} {what}", path.display())).with_hint(hint)
 }
 
 /// Checks `dir`, its ancestors, and its entries that start with `prefix`. The directory need not exist.
@@ -31,52 +35,68 @@ fn untrusted(path: &Path, what: &str, hint: &str) -> Result<(), Message> {
 /// # Errors
 /// A message with a hint, for the first path that another user owns or could modify.
 pub(crate) fn check(dir: &Path, prefix: &str) -> Result<(), Message> {
-    for ancestor in dir
-        .ancestors()
-        .skip(1)
-        .filter(|ancestor| !ancestor.as_os_str().is_empty())
-    {
-        check_ancestor(ancestor)?;
+    for ancestor in dir.ancestors().skip(1) {
+        if !ancestor.as_os_str().is_empty() {
+            check_ancestor(ancestor)?;
+        }
     }
+
+    // `dir` may be a symbolic link. Check the link first, and then its target.
     let Ok(link_metadata) = fs::symlink_metadata(dir) else {
         return Ok(());
     };
     check_owner(dir, &link_metadata)?;
+
     let Ok(metadata) = fs::metadata(dir) else {
-        return untrusted(dir, "is a dangling symbolic link", "remove the symbolic link");
+        return Err(untrusted(
+            dir,
+            "is a dangling symbolic link",
+            "remove the symbolic link",
+        ));
     };
     check_owner(dir, &metadata)?;
-    check_mode(
-        dir,
-        &metadata,
-        "run chmod go-w on the directory, or configure a dedicated one",
-    )?;
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    for entry in entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(prefix)) {
-        let path = entry.path();
-        let Ok(metadata) = fs::symlink_metadata(&path) else {
-            continue;
-        };
-        if metadata.file_type().is_symlink() {
-            return untrusted(
-                &path,
-                "is a symbolic link",
-                "remove the link; the agent creates its own files",
-            );
+    let hint = "run chmod go-w on the directory, or configure a dedicated one";
+    check_mode(dir, &metadata, hint)?;
+
+    let Ok(entries) = fs::read_dir(dir) else {
+        return Ok(());
+    };
+    for entry in entries.flatten() {
+        if entry.file_name().to_string_lossy().starts_with(prefix) {
+            check_entry(&entry.path())?;
         }
-        check_owner(&path, &metadata)?;
-        check_mode(&path, &metadata, "run chmod go-w on the file, or remove it")?;
     }
     Ok(())
+}
+
+/// Fails if a directory entry is a symbolic link, or if another user owns it or may write to it.
+fn check_entry(path: &Path) -> Result<(), Message> {
+    let Ok(metadata) = fs::symlink_metadata(path) else {
+        return Ok(());
+    };
+    if metadata.file_type().is_symlink() {
+        let hint = "remove the link; the agent creates its own files";
+        return Err(untrusted(path, "is a symbolic link", hint));
+    }
+
+    check_owner(path, &metadata)?;
+    check_mode(path, &metadata, "run chmod go-w on the file, or remove it")
 }
 
 /// Returns a parent directory of `dir` that belongs to another user, who could replace `dir` at any time.
 pub(crate) fn foreign_parent(dir: &Path) -> Option<PathBuf> {
     let resolved = dir.canonicalize().unwrap_or_default();
-    let mut parents = dir.ancestors().skip(1).chain(resolved.ancestors().skip(1));
-    parents
-        .find(|path| fs::metadata(path).is_ok_and(|metadata| check_owner(path, &metadata).is_err()))
-        .map(Path::to_owned)
+    let configured_parents = dir.ancestors().skip(1);
+    let resolved_parents = resolved.ancestors().skip(1);
+
+    for parent in configured_parents.chain(resolved_parents) {
+        if let Ok(metadata) = fs::metadata(parent)
+            && !is_root_or_current_user(metadata.uid())
+        {
+            return Some(parent.to_owned());
+        }
+    }
+    None
 }
 
 /// Checks an ancestor. A user who can rename a path component can substitute another directory.
@@ -87,38 +107,45 @@ fn check_ancestor(path: &Path) -> Result<(), Message> {
     if link_metadata.file_type().is_symlink() {
         check_owner(path, &link_metadata)?;
     }
-    if fs::metadata(path).is_ok_and(|metadata| metadata.mode() & WORLD_WRITE != 0 && metadata.mode() & STICKY == 0) {
+
+    let Ok(metadata) = fs::metadata(path) else {
+        return Ok(());
+    };
+    let anyone_can_rename_entries = metadata.mode() & WORLD_WRITE != 0 && metadata.mode() & STICKY == 0;
+    if anyone_can_rename_entries {
         let hint = "run chmod o-w on the directory, or configure another path";
-        return untrusted(path, "is a world-writable parent directory", hint);
+        return Err(untrusted(path, "is a world-writable parent directory", hint));
     }
     Ok(())
 }
 
+/// Fails unless the owner is root or the current user.
 fn check_owner(path: &Path, metadata: &Metadata) -> Result<(), Message> {
-    let euid = geteuid().as_raw();
-    if metadata.uid() == 0 || metadata.uid() == euid {
+    let owner = metadata.uid();
+    if is_root_or_current_user(owner) {
         return Ok(());
     }
-    let what = format!(
-        "is owned by uid {}, not by root or the current user (uid {euid})",
-        metadata.uid()
-    );
-    untrusted(
-        path,
-        &what,
-        "chown the path, remove it if unused, or run the agent as its owner",
-    )
+
+    let euid = geteuid().as_raw();
+    let what = format!("is owned by uid {owner}, not by root or the current user (uid {euid})");
+    let hint = "chown the path, remove it if unused, or run the agent as its owner";
+    Err(untrusted(path, &what, hint))
+}
+
+pub(in crate::os) fn is_root_or_current_user(uid: u32) -> bool {
+    uid == ROOT || uid == geteuid().as_raw()
 }
 
 /// Fails if other users may write. Root's group and this process's group are trusted.
 fn check_mode(path: &Path, metadata: &Metadata, hint: &str) -> Result<(), Message> {
-    let foreign_group = metadata.gid() != 0 && metadata.gid() != getegid().as_raw();
-    let is_writable = metadata.mode() & WORLD_WRITE != 0 || (metadata.mode() & GROUP_WRITE != 0 && foreign_group);
-    if is_writable {
-        untrusted(path, "is writable by other users", hint)
-    } else {
-        Ok(())
+    let world_can_write = metadata.mode() & WORLD_WRITE != 0;
+    let group_can_write = metadata.mode() & GROUP_WRITE != 0;
+    let is_trusted_group = metadata.gid() == ROOT || metadata.gid() == getegid().as_raw();
+
+    if world_can_write || (group_can_write && !is_trusted_group) {
+        return Err(untrusted(path, "is writable by other users", hint));
     }
+    Ok(())
 }
 
 /// Creates a directory and its parents if they are missing.
@@ -134,14 +161,14 @@ pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
 /// # Errors
 /// The file is a symbolic link or cannot be opened.
 pub(crate) fn open(path: &Path) -> io::Result<File> {
-    let mut options = OpenOptions::new();
-    options
+    OpenOptions::new()
         .read(true)
         .write(true)
         .create(true)
         .truncate(false)
-        .mode(FILE_MODE);
-    options.custom_flags(OFlags::NOFOLLOW.bits().cast_signed()).open(path)
+        .mode(FILE_MODE)
+        .custom_flags(OFlags::NOFOLLOW.bits().cast_signed())
+        .open(path)
 }
 
 /// Creates a new file, removing any existing one. The target of a symbolic link is never touched.

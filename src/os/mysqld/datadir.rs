@@ -11,6 +11,7 @@ use rustix::fs::{AtFlags, CWD, OFlags, unlinkat};
 
 use super::untrusted::{self, RegularFile};
 use crate::os::files::presence;
+use crate::os::files::private::ROOT;
 use mysql_ha_core::model::facts::ServerFiles;
 use mysql_ha_core::model::server::DiskSpace;
 use mysql_ha_core::recovery::rewind::FileId;
@@ -20,6 +21,10 @@ const MAX_AUTO_CNF: u64 = 64 << 10;
 /// Size limit of the binlog index, enough for several hundred thousand files. Unit: bytes.
 const MAX_INDEX: u64 = 16 << 20;
 
+/// Size of the magic number with which a binary log starts. Unit: bytes.
+const MAGIC_BYTES: usize = 4;
+
+/// Why a file in the data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DatadirError {
     /// mysqld is using the directory.
@@ -60,39 +65,53 @@ pub struct Stopped {
 /// # Errors
 /// [`DatadirError::InUse`], even if mysqld is paused, or was killed but has not exited yet.
 pub fn stopped(files: &ServerFiles) -> Result<Stopped, DatadirError> {
-    let system = Path::new(&files.system);
-    // InnoDB accepts a symbolic link here. The file is only locked, so the owner check is enough.
-    let open = || owned_by_mysqld(files, RegularFile::find(CWD, &system.canonicalize()?)?)?.open(OFlags::RDWR);
-    let file = open().map_err(io_error(system))?;
-    if !presence::lock(&file).map_err(io_error(system))? {
-        return Err(DatadirError::InUse {
-            path: system.to_owned(),
-        });
+    let path = Path::new(&files.system);
+    let file = open_system_tablespace(files).map_err(io_error(path))?;
+
+    let got_lock = presence::lock(&file).map_err(io_error(path))?;
+    if !got_lock {
+        return Err(DatadirError::InUse { path: path.to_owned() });
     }
     Ok(Stopped { _lock: file })
 }
 
-/// Fails unless `file` belongs to mysqld's user. If that is unknown or root, the data directory's owner counts too.
-fn owned_by_mysqld(files: &ServerFiles, file: RegularFile) -> io::Result<RegularFile> {
-    let uid = files.owner.filter(|uid| *uid != 0 || file.metadata.uid() == 0);
-    file.owned_by(uid.map_or_else(|| fs::metadata(&files.datadir).map(|datadir| datadir.uid()), Ok)?)
+fn open_system_tablespace(files: &ServerFiles) -> io::Result<File> {
+    // InnoDB accepts a symbolic link here. The file is only locked, so the owner check is enough.
+    let path = Path::new(&files.system).canonicalize()?;
+    let file = RegularFile::find(CWD, &path)?;
+    owned_by_mysqld(files, file)?.open(OFlags::RDWR)
 }
 
-/// Looks up an entry of the binlog index, which the mysql user can point anywhere.
-fn find_binary_log(files: &ServerFiles, path: &Path) -> io::Result<RegularFile> {
-    let base = Path::new(&files.datadir).join(&files.basename);
-    let (Some(expected), Some(listed), Some(name)) = (base.parent(), path.parent(), path.file_name()) else {
-        return Err(io::Error::other("not a binary log file"));
+/// Fails unless `file` belongs to mysqld's user. If that is unknown or root, the data directory's owner counts too.
+fn owned_by_mysqld(files: &ServerFiles, file: RegularFile) -> io::Result<RegularFile> {
+    let expected_owner = match files.owner {
+        Some(ROOT) if file.metadata.uid() == ROOT => ROOT,
+        Some(ROOT) | None => fs::metadata(&files.datadir)?.uid(),
+        Some(uid) => uid,
     };
-    let directory = untrusted::directory(expected)?;
-    let identity = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
-    if identity(directory.metadata()?) != identity(fs::metadata(listed)?) {
-        return Err(io::Error::other(format!(
-            "the file is outside the binary log directory {}",
-            expected.display()
-        )));
+    file.owned_by(expected_owner)
+}
+
+/// Looks up an entry of the binlog index. The mysql user can point an entry anywhere, so this fails unless the file is
+/// in the binary log directory and belongs to that user.
+fn find_binary_log(files: &ServerFiles, path: &Path) -> io::Result<RegularFile> {
+    let not_a_binlog = || io::Error::other("not a binary log file");
+    let basename = Path::new(&files.datadir).join(&files.basename);
+    let binlog_dir = basename.parent().ok_or_else(not_a_binlog)?;
+    let listed_dir = path.parent().ok_or_else(not_a_binlog)?;
+    let name = path.file_name().ok_or_else(not_a_binlog)?;
+
+    let directory = untrusted::directory(binlog_dir)?;
+    let expected = directory.metadata()?;
+    let listed = fs::metadata(listed_dir)?;
+    let is_same_directory = expected.dev() == listed.dev() && expected.ino() == listed.ino();
+    if !is_same_directory {
+        let why = format!("the file is outside the binary log directory {}", binlog_dir.display());
+        return Err(io::Error::other(why));
     }
-    owned_by_mysqld(files, RegularFile::find(directory, name.as_ref())?)
+
+    let file = RegularFile::find(directory, name.as_ref())?;
+    owned_by_mysqld(files, file)
 }
 
 /// Opens an entry of the binlog index for reading.
@@ -124,17 +143,20 @@ pub fn server_uuid(datadir: &Path) -> Option<String> {
     uuid_in(&untrusted::directory(datadir).ok()?)
 }
 
+/// Like [`server_uuid`], for an open directory. If the key is repeated, the last value wins.
 fn uuid_in(datadir: &File) -> Option<String> {
-    let text = RegularFile::find(datadir, "auto.cnf".as_ref())
-        .ok()?
-        .text(MAX_AUTO_CNF)
-        .ok()?;
-    let values = text.lines().filter_map(|line| line.split_once('='));
-    // MySQL treats `-` and `_` as equivalent.
-    let mut uuid = values
-        .filter(|(key, _)| key.trim().replace('_', "-") == "server-uuid")
-        .map(|(_, value)| value.trim().to_owned());
-    uuid.next_back()
+    let file = RegularFile::find(datadir, "auto.cnf".as_ref()).ok()?;
+    let text = file.text(MAX_AUTO_CNF).ok()?;
+
+    for line in text.lines().rev() {
+        // MySQL treats `-` and `_` as equivalent.
+        if let Some((key, value)) = line.split_once('=')
+            && key.trim().replace('_', "-") == "server-uuid"
+        {
+            return Some(value.trim().to_owned());
+        }
+    }
+    None
 }
 
 /// Deletes `auto.cnf` if it contains `uuid`, so that the running server generates a new UUID at its next start.
@@ -145,10 +167,11 @@ pub fn forget_uuid(datadir: &Path, uuid: &str) -> io::Result<()> {
     let Ok(datadir) = untrusted::directory(datadir) else {
         return Ok(());
     };
-    match uuid_in(&datadir) {
-        Some(known) if known.eq_ignore_ascii_case(uuid) => Ok(unlinkat(datadir, "auto.cnf", AtFlags::empty())?),
-        _ => Ok(()),
+
+    if uuid_in(&datadir).is_some_and(|stored| stored.eq_ignore_ascii_case(uuid)) {
+        unlinkat(datadir, "auto.cnf", AtFlags::empty())?;
     }
+    Ok(())
 }
 
 /// Identifies the file at `path` by its inode and creation time.
@@ -157,16 +180,21 @@ pub fn forget_uuid(datadir: &Path, uuid: &str) -> io::Result<()> {
 /// The file is missing or inaccessible, or [`DatadirError::NoBirthTime`].
 pub fn file_id(path: &Path) -> Result<FileId, DatadirError> {
     let metadata = fs::metadata(path).map_err(io_error(path))?;
-    let born = metadata
-        .created()
-        .ok()
-        .and_then(|born| born.duration_since(UNIX_EPOCH).ok());
-    let born = born.and_then(|born| u64::try_from(born.as_nanos()).ok());
-    let born = born.ok_or_else(|| DatadirError::NoBirthTime { path: path.to_owned() })?;
+    let Some(born) = creation_time(&metadata) else {
+        return Err(DatadirError::NoBirthTime { path: path.to_owned() });
+    };
+
     Ok(FileId {
         inode: metadata.ino(),
         born,
     })
+}
+
+/// Returns a file's creation time in nanoseconds since 1970, or `None` if the file system reports none.
+fn creation_time(metadata: &fs::Metadata) -> Option<u64> {
+    let created = metadata.created().ok()?;
+    let since_epoch = created.duration_since(UNIX_EPOCH).ok()?;
+    u64::try_from(since_epoch.as_nanos()).ok()
 }
 
 /// Returns the size of the file system at `path`, and the space available to unprivileged users.
@@ -189,28 +217,39 @@ pub fn copy_budget(directory: &Path) -> u64 {
     disk_space(directory).map_or(u64::MAX, |disk_space| disk_space.free / 2)
 }
 
-/// All binary log files, the oldest first: the lines of the index.
+/// Returns the binary log files that the index lists, the oldest first.
 ///
 /// # Errors
 /// The index cannot be read, is not a regular file, or lists something that is not named like a binary log.
 pub fn binary_logs(index: &Path, datadir: &Path) -> Result<Vec<PathBuf>, DatadirError> {
-    let text = RegularFile::find(CWD, index)
-        .and_then(|file| file.text(MAX_INDEX))
-        .map_err(io_error(index))?;
-    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
-    let paths = lines.map(|line| datadir.join(line.strip_prefix("./").unwrap_or(line)));
-    let valid: Option<_> = paths.map(|path| has_binary_log_name(&path).then_some(path)).collect();
-    let why = "the index lists an invalid file name (log_bin may use only letters, digits and . _ - + @)";
-    valid.ok_or_else(|| DatadirError::Index {
-        path: index.to_owned(),
-        why,
-    })
+    let file = RegularFile::find(CWD, index).map_err(io_error(index))?;
+    let text = file.text(MAX_INDEX).map_err(io_error(index))?;
+    let entries = text.lines().map(str::trim).filter(|line| !line.is_empty());
+
+    let mut paths = Vec::new();
+    for entry in entries {
+        let path = datadir.join(entry.strip_prefix("./").unwrap_or(entry));
+        if !has_binary_log_name(&path) {
+            return Err(DatadirError::Index {
+                path: index.to_owned(),
+                why: "the index lists an invalid file name (log_bin may use only letters, digits and . _ - + @)",
+            });
+        }
+        paths.push(path);
+    }
+    Ok(paths)
 }
 
-/// These names become arguments of `mysqlbinlog`, files in `state_dir`, and commands that operators paste.
+/// Returns whether the file name ends in a sequence number and is safe to pass on. These names become arguments of
+/// `mysqlbinlog`, files in `state_dir`, and commands that operators paste.
 fn has_binary_log_name(path: &Path) -> bool {
-    let plain = |name: &str| !name.starts_with('-') && name.chars().all(|c| c.is_alphanumeric() || "._-+@".contains(c));
-    number(path).is_some() && path.file_name().and_then(OsStr::to_str).is_some_and(plain)
+    let Some(name) = path.file_name().and_then(OsStr::to_str) else {
+        return false;
+    };
+
+    let looks_like_option = name.starts_with('-');
+    let has_only_safe_characters = name.chars().all(|c| c.is_alphanumeric() || "._-+@".contains(c));
+    sequence_number(path).is_some() && !looks_like_option && has_only_safe_characters
 }
 
 /// Returns the newest binary log file, which is the last index entry.
@@ -218,36 +257,39 @@ fn has_binary_log_name(path: &Path) -> bool {
 /// # Errors
 /// There is none, or a crash has left a newer file that is not in the index.
 pub fn newest_binary_log(index: &Path, datadir: &Path) -> Result<PathBuf, DatadirError> {
-    let invalid = |why| DatadirError::Index {
+    let invalid_index = |why| DatadirError::Index {
         path: index.to_owned(),
         why,
     };
-    let path = binary_logs(index, datadir)?
-        .pop()
-        .ok_or_else(|| invalid("the index is empty"))?;
-    let (dir, stem) = (path.parent(), path.file_stem());
-    let (Some(dir), Some(stem), Some(number)) = (dir, stem, number(&path)) else {
-        return Err(invalid("the last index entry is not a binlog"));
+    let Some(newest) = binary_logs(index, datadir)?.pop() else {
+        return Err(invalid_index("the index is empty"));
     };
+
+    let not_a_binlog = || invalid_index("the last index entry is not a binlog");
+    let dir = newest.parent().ok_or_else(not_a_binlog)?;
+    let basename = newest.file_stem().ok_or_else(not_a_binlog)?;
+    let newest_number = sequence_number(&newest).ok_or_else(not_a_binlog)?;
+
     for entry in fs::read_dir(dir).map_err(io_error(dir))? {
         let sibling = entry.map_err(io_error(dir))?.path();
-        if sibling.file_stem() == Some(stem) && self::number(&sibling).is_some_and(|other| other > number) {
+        let has_higher_number = sequence_number(&sibling).is_some_and(|number| number > newest_number);
+        if sibling.file_stem() == Some(basename) && has_higher_number {
             return Err(DatadirError::Index {
                 path: sibling,
                 why: "the file is newer than the last index entry",
             });
         }
     }
-    Ok(path)
+    Ok(newest)
 }
 
-fn number(path: &Path) -> Option<u64> {
-    let digits = path.extension().and_then(OsStr::to_str)?;
-    digits
-        .bytes()
-        .all(|byte| byte.is_ascii_digit())
-        .then(|| digits.parse().ok())
-        .flatten()
+/// Returns the 7 of `binlog.000007`, or `None` if the extension is not a number.
+fn sequence_number(path: &Path) -> Option<u64> {
+    let extension = path.extension()?.to_str()?;
+    if !extension.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    extension.parse().ok()
 }
 
 /// Atomically truncates `file` to `at` bytes and syncs it.
@@ -258,13 +300,19 @@ pub fn cut(file: &File, at: u64, length: u64) -> io::Result<()> {
     if file.metadata()?.len() != length {
         return Err(io::Error::other("the file changed while it was being read"));
     }
-    assert!(at >= 4 && at < length, "truncation offset is out of range");
+    assert!(
+        at >= MAGIC_BYTES as u64 && at < length,
+        "truncation offset is out of range"
+    );
+
     file.set_len(at)?;
     file.sync_all()
 }
 
 /// The offset of the low byte of the first event's flags in a binary log file.
-pub(crate) const FLAGS: usize = 4 + 17;
+pub(crate) const FLAGS: usize = MAGIC_BYTES + 17;
+/// The flag at [`FLAGS`] that is set while mysqld has the file open.
+const IN_USE_FLAG: u8 = 1;
 
 /// Writes and syncs a standalone binary log that `mysqlbinlog` can read. It contains the header of `file`, up to offset
 /// `head`, followed by the byte `ranges`.
@@ -278,32 +326,46 @@ pub(crate) fn excerpt(
     to: File,
     cancelled: &dyn Fn() -> bool,
 ) -> io::Result<()> {
-    let mut to = BufWriter::new(to);
-    let mut header = vec![0; usize::try_from(head).map_err(io::Error::other)?];
-    file.read_exact_at(&mut header, 0)?;
-    // Clear the in-use flag. The checksum is computed without it.
-    let flags = header
-        .get_mut(FLAGS)
-        .ok_or_else(|| io::Error::other("the format description event is missing"))?;
-    *flags &= !1;
-    to.write_all(&header)?;
-    let (mut buffer, mut unsynced) = (vec![0; CHUNK], 0);
+    let mut writer = BufWriter::new(to);
+    writer.write_all(&read_header_as_closed(file, head)?)?;
+
+    let mut buffer = vec![0; CHUNK];
+    let mut unsynced_bytes = 0;
     for &(start, end) in ranges {
-        for at in (start..end).step_by(CHUNK) {
+        for offset in (start..end).step_by(CHUNK) {
             if cancelled() {
                 return Err(io::Error::new(io::ErrorKind::TimedOut, "copying timed out"));
             }
-            let chunk = &mut buffer[..(end - at).min(CHUNK as u64) as usize];
-            file.read_exact_at(chunk, at)?;
-            to.write_all(chunk)?;
-            unsynced += chunk.len();
-            if unsynced >= SYNC_INTERVAL {
-                to.get_ref().sync_data()?;
-                unsynced = 0;
+
+            let chunk_length = (end - offset).min(CHUNK as u64) as usize;
+            let chunk = &mut buffer[..chunk_length];
+            file.read_exact_at(chunk, offset)?;
+            writer.write_all(chunk)?;
+
+            unsynced_bytes += chunk_length;
+            if unsynced_bytes >= SYNC_INTERVAL {
+                writer.get_ref().sync_data()?;
+                unsynced_bytes = 0;
             }
         }
     }
-    to.into_inner().map_err(|error| error.into_error())?.sync_all()
+
+    let copy = writer.into_inner().map_err(|error| error.into_error())?;
+    copy.sync_all()
+}
+
+/// Returns the first `length` bytes of a binary log with the in-use flag cleared. The checksum stays valid, because it
+/// is computed without that flag.
+fn read_header_as_closed(file: &File, length: u64) -> io::Result<Vec<u8>> {
+    let length = usize::try_from(length).map_err(io::Error::other)?;
+    let mut header = vec![0; length];
+    file.read_exact_at(&mut header, 0)?;
+
+    let Some(flags) = header.get_mut(FLAGS) else {
+        return Err(io::Error::other("the format description event is missing"));
+    };
+    *flags &= !IN_USE_FLAG;
+    Ok(header)
 }
 
 /// A copy is synced after this many bytes. A single sync of a gigabyte would look like a stalled disk.

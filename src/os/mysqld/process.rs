@@ -26,6 +26,10 @@ use tokio::task::spawn_blocking;
 
 use super::socket::TrustedSocket;
 use super::untrusted::RegularFile;
+use crate::os::files::private::{GROUP_WRITE, ROOT, WORLD_WRITE};
+use crate::os::procfs::{self, start_ticks};
+
+pub use crate::os::procfs::is_dying;
 
 /// Size limit of a pid file. Unit: bytes.
 const MAX_PID_FILE: u64 = 64;
@@ -33,6 +37,7 @@ const MAX_PID_FILE: u64 = 64;
 /// Makes a pidfd refer to one thread (`pidfd_open(2)`, since Linux 6.9).
 const PIDFD_THREAD: PidfdFlags = PidfdFlags::from_bits_retain(OFlags::EXCL.bits());
 
+/// Why the mysqld process was not found.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", self.message())]
 pub enum FindError {
@@ -47,6 +52,20 @@ pub enum FindError {
 }
 
 impl FindError {
+    fn unidentified(socket: &Path, why: impl Into<String>) -> Self {
+        Self::Unidentified {
+            socket: socket.to_owned(),
+            why: why.into(),
+        }
+    }
+
+    fn pid_file(path: &Path, why: impl Into<Message>) -> Self {
+        Self::PidFile {
+            path: path.to_owned(),
+            why: why.into(),
+        }
+    }
+
     /// Returns the error with its hints.
     pub fn message(&self) -> Message {
         match self {
@@ -91,12 +110,19 @@ impl ProcessId {
 
 /// Returns the pid of an [incarnation](ProcessId::in_boot) if that process is still running.
 pub fn running_pid(incarnation: &str, boot_id: &str) -> Option<i32> {
-    let pid = incarnation.rsplit('/').next()?.parse().ok().filter(|pid| *pid > 0)?;
-    let process = ProcessId {
-        started: start_ticks(Pid::from_raw(pid)?).ok()?,
-        pid,
-    };
-    (process.in_boot(boot_id) == incarnation && !is_dying(pid.cast_unsigned())).then_some(pid)
+    let last_part = incarnation.rsplit('/').next()?;
+    let pid: i32 = last_part.parse().ok()?;
+    if pid <= 0 {
+        return None;
+    }
+
+    // The pid may belong to another process by now.
+    let started = start_ticks(Pid::from_raw(pid)?).ok()?;
+    let current = ProcessId { started, pid };
+    if current.in_boot(boot_id) != incarnation || is_dying(pid.cast_unsigned()) {
+        return None;
+    }
+    Some(pid)
 }
 
 /// A handle to one mysqld process.
@@ -112,24 +138,30 @@ pub struct Mysqld {
 impl Mysqld {
     /// Finds the process that listens on `socket`. Never blocks. Requires a tokio runtime.
     pub fn from_socket(socket: &Path) -> Result<Self, FindError> {
-        let unidentified = |why: String| FindError::Unidentified {
-            socket: socket.to_owned(),
-            why,
+        let Some(pid) = listener(socket)? else {
+            return Err(FindError::unidentified(
+                socket,
+                "the process is in another PID namespace",
+            ));
         };
-        let pid = listener(socket)?.ok_or_else(|| unidentified("the process is in another PID namespace".into()))?;
         if pid.is_init() {
-            return Err(unidentified("systemd opened the socket".into()));
+            return Err(FindError::unidentified(socket, "systemd opened the socket"));
         }
-        let mysqld = Self::open(pid).map_err(|error| unidentified(format!("pid {}: {error}", pid.as_raw_nonzero())))?;
+
+        let mysqld = Self::open(pid)
+            .map_err(|error| FindError::unidentified(socket, format!("pid {}: {error}", pid.as_raw_nonzero())))?;
+        let owner_check = fs::symlink_metadata(socket).and_then(|metadata| mysqld.check_owner(metadata.uid()));
+
         // The pid may have been reused before the pidfd was opened. Verify that the process is still the listener.
-        let owner_matches = fs::symlink_metadata(socket).and_then(|socket| mysqld.check_owner(socket.uid()));
+        // The result of the owner check only counts if it is.
         if listener(socket)? != Some(pid) || mysqld.has_exited() {
             return Err(FindError::Transient {
                 socket: socket.to_owned(),
                 why: "the process changed during the lookup",
             });
         }
-        owner_matches.map_err(|error| unidentified(error.to_string()))?;
+
+        owner_check.map_err(|error| FindError::unidentified(socket, error.to_string()))?;
         Ok(mysqld)
     }
 
@@ -138,25 +170,31 @@ impl Mysqld {
     /// A pid file can be stale, so it is only a fallback: for another PID namespace, a full listen backlog, a proxy or
     /// a renamed binary.
     pub fn find(socket: Option<&Path>, pid_file: Option<&Path>) -> Option<Result<Self, FindError>> {
-        let by_file = |listener| pid_file.map(|path| Self::by_pid_file(path, listener));
-        let Some(socket) = socket else { return by_file(None) };
-        let (listener, error) = match Self::from_socket(socket) {
+        match socket {
+            Some(socket) => Some(Self::by_socket_or_pid_file(socket, pid_file)),
+            None => pid_file.map(|path| Self::by_pid_file(path, None)),
+        }
+    }
+
+    /// Finds mysqld by its socket. Falls back to `pid_file` if a process listens, but cannot be identified as mysqld.
+    fn by_socket_or_pid_file(socket: &Path, pid_file: Option<&Path>) -> Result<Self, FindError> {
+        let mut listener_pid = None;
+        let socket_error = match Self::from_socket(socket) {
+            Ok(process) if is_mysqld(process.pid) => return Ok(process),
             // The listener may be a proxy. Its restart would look like a mysqld crash and cause a failover while the
             // real server is still writable.
-            Ok(other) if !is_mysqld(other.pid) => {
-                let why = format!("pid {} is not mysqld", other.pid());
-                (
-                    Some(other.pid),
-                    FindError::Unidentified {
-                        socket: socket.to_owned(),
-                        why,
-                    },
-                )
+            Ok(other) => {
+                listener_pid = Some(other.pid);
+                FindError::unidentified(socket, format!("pid {} is not mysqld", other.pid()))
             }
-            Err(error @ (FindError::Unidentified { .. } | FindError::Transient { .. })) => (None, error),
-            result => return Some(result),
+            Err(error @ (FindError::Unidentified { .. } | FindError::Transient { .. })) => error,
+            Err(error) => return Err(error),
         };
-        by_file(listener).or(Some(Err(error)))
+
+        match pid_file {
+            Some(path) => Self::by_pid_file(path, listener_pid),
+            None => Err(socket_error),
+        }
     }
 
     /// Finds the process named in `fencing.mysqld_pid_file`. `listener` is the socket's listener, if known. Requires a
@@ -165,43 +203,33 @@ impl Mysqld {
     /// # Errors
     /// [`FindError::PidFile`]: the file is unreadable or invalid, or the process is not a mysqld of the file's owner.
     fn by_pid_file(path: &Path, listener: Option<Pid>) -> Result<Self, FindError> {
-        let invalid = |why: Message| FindError::PidFile {
-            path: path.to_owned(),
-            why,
-        };
-        let io_error = |error: io::Error| invalid(error.to_string().into());
-        let file = RegularFile::find(CWD, path)
-            .and_then(RegularFile::without_hard_links)
-            .map_err(io_error)?;
-        let (owner, mode) = (file.metadata.uid(), file.metadata.mode());
-        // Root's file may name any process, so no other group may write to it either.
-        if mode & 0o002 != 0 || (mode & 0o020 != 0 && owner == 0 && file.metadata.gid() != 0) {
-            return Err(invalid(
-                Message::new("the file is writable by other users").with_hint("run chmod go-w on the file"),
-            ));
-        }
-        let text = file.text(MAX_PID_FILE).map_err(io_error)?;
-        let pid = text.trim().parse().ok().filter(|pid| *pid > 1).and_then(Pid::from_raw);
-        let pid = pid.ok_or_else(|| invalid("the file contains no pid".into()))?;
-        let mysqld =
-            Self::open(pid).map_err(|error| invalid(format!("pid {}: {error}", pid.as_raw_nonzero()).into()))?;
+        let PidFile { pid, owner } = PidFile::read(path)?;
+        let mysqld = Self::open(pid)
+            .map_err(|error| FindError::pid_file(path, format!("pid {}: {error}", pid.as_raw_nonzero())))?;
+
         // After a crash, the pid may have been reused. Skip the name check only if the socket confirms the pid.
         if listener != Some(pid) && !is_mysqld(pid) {
-            return Err(invalid(format!("pid {} is not mysqld", pid.as_raw_nonzero()).into()));
+            let why = format!("pid {} is not mysqld", pid.as_raw_nonzero());
+            return Err(FindError::pid_file(path, why));
         }
-        mysqld.check_owner(owner).map_err(io_error)?;
+
+        mysqld
+            .check_owner(owner)
+            .map_err(|error| FindError::pid_file(path, error.to_string()))?;
         Ok(mysqld)
     }
 
-    /// A socket or pid file may only name a process that its `owner` could kill without the agent's help.
+    /// Fails unless `owner`, the uid that owns a socket or pid file, is root or runs this process. Such a file may only
+    /// name a process that its owner could kill without the agent's help.
     fn check_owner(&self, owner: u32) -> io::Result<()> {
-        let (pid, uid) = (self.pid(), self.uid()?);
-        if owner == 0 || owner == uid {
+        let uid = self.uid()?;
+        if owner == ROOT || owner == uid {
             return Ok(());
         }
-        Err(io::Error::other(format!(
-            "the file's owner is uid {owner}, but pid {pid} runs as uid {uid}"
-        )))
+
+        let pid = self.pid();
+        let why = format!("the file's owner is uid {owner}, but pid {pid} runs as uid {uid}");
+        Err(io::Error::other(why))
     }
 
     /// Returns the real uid of the process. Unlike the effective uid, a setuid program does not change it.
@@ -210,9 +238,12 @@ impl Mysqld {
     /// The process no longer exists.
     pub fn uid(&self) -> io::Result<u32> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid()))?;
-        let uid = status
-            .lines()
-            .find_map(|line| line.strip_prefix("Uid:")?.split_whitespace().next()?.parse().ok());
+        let uid = status.lines().find_map(|line| {
+            let uids = line.strip_prefix("Uid:")?;
+            let real_uid = uids.split_whitespace().next()?;
+            real_uid.parse().ok()
+        });
+
         uid.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "no uid in /proc/PID/status"))
     }
 
@@ -246,8 +277,11 @@ impl Mysqld {
 
     /// Returns whether the process has exited. A zombie counts as exited.
     pub fn has_exited(&self) -> bool {
+        const NO_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
+
+        // A pidfd becomes readable when its process exits.
         let mut fds = [PollFd::new(self.pidfd.get_ref(), PollFlags::IN)];
-        matches!(poll(&mut fds, Some(&Timespec { tv_sec: 0, tv_nsec: 0 })), Ok(ready) if ready > 0)
+        poll(&mut fds, Some(&NO_WAIT)).is_ok_and(|ready| ready > 0)
     }
 
     /// Waits until the process has exited.
@@ -259,23 +293,32 @@ impl Mysqld {
         }
     }
 
-    /// Returns whether the process can run no more code, which is so before [`Mysqld::has_exited`].
+    /// Returns whether the process can run no more code. This becomes true earlier than [`Mysqld::has_exited`].
     ///
     /// The kernel reports an exit only after it has freed the memory, which takes longer the larger the buffer pool is.
     /// Until then the process still holds its sockets and file locks.
     pub async fn is_terminated(&self) -> bool {
+        if self.has_exited() {
+            return true;
+        }
+
+        // Use a blocking thread: a reader of /proc can end up with the last reference to the process's memory, and
+        // then has to free it.
         let pid = self.pid().cast_unsigned();
-        // Reading /proc can leave us with the last reference to the memory, and so with freeing it.
-        self.has_exited() || spawn_blocking(move || is_dying(pid)).await.unwrap_or(false) || self.has_exited()
+        let dying = spawn_blocking(move || is_dying(pid)).await.unwrap_or(false);
+
+        // The process may have vanished from /proc in the meantime.
+        dying || self.has_exited()
     }
 
     /// Waits until [`Mysqld::is_terminated`].
     pub async fn terminated(&self) {
-        let by_thread = self.threads.iter().map(|thread| self.killed_with(thread).boxed());
-        select_all(by_thread.chain([self.exited().boxed()])).await;
+        let thread_exits = self.threads.iter().map(|thread| self.killed_with(thread).boxed());
+        let process_exit = self.exited().boxed();
+        select_all(thread_exits.chain([process_exit])).await;
     }
 
-    /// Returns if `thread` exits because the whole process does.
+    /// Waits until `thread` exits together with the whole process. Never returns if only the thread exits.
     async fn killed_with(&self, thread: &AsyncFd<OwnedFd>) {
         if thread.readable().await.is_err() || !self.is_terminated().await {
             std::future::pending::<()>().await;
@@ -297,21 +340,53 @@ impl Mysqld {
     }
 }
 
+/// The content and owner of `fencing.mysqld_pid_file`.
+struct PidFile {
+    pid: Pid,
+    /// The uid of the file's owner.
+    owner: u32,
+}
+
+impl PidFile {
+    /// Reads the file. Fails if other users could have written it, or if it contains no pid above 1.
+    fn read(path: &Path) -> Result<Self, FindError> {
+        let io_error = |error: io::Error| FindError::pid_file(path, error.to_string());
+        let file = RegularFile::find(CWD, path)
+            .and_then(RegularFile::without_hard_links)
+            .map_err(io_error)?;
+        let owner = file.metadata.uid();
+        let mode = file.metadata.mode();
+
+        // Root's file may name any process, so no other group may write to it either.
+        let world_can_write = mode & WORLD_WRITE != 0;
+        let non_root_group_can_write = mode & GROUP_WRITE != 0 && file.metadata.gid() != ROOT;
+        if world_can_write || (owner == ROOT && non_root_group_can_write) {
+            let why = Message::new("the file is writable by other users").with_hint("run chmod go-w on the file");
+            return Err(FindError::pid_file(path, why));
+        }
+
+        let text = file.text(MAX_PID_FILE).map_err(io_error)?;
+        if let Ok(number) = text.trim().parse::<i32>()
+            && number > 1
+            && let Some(pid) = Pid::from_raw(number)
+        {
+            return Ok(Self { pid, owner });
+        }
+        Err(FindError::pid_file(path, "the file contains no pid"))
+    }
+}
+
 /// Opens a pidfd, which becomes readable when the process exits, even before it is reaped. Requires a tokio runtime.
 pub(crate) fn watch(pid: Pid) -> io::Result<AsyncFd<OwnedFd>> {
     open_pidfd(pid, PidfdFlags::empty())
 }
 
-/// Opens pidfds for the two oldest threads after the main one. mysqld's are InnoDB's, which run until shutdown.
+/// Opens pidfds for the two oldest threads after the main one. In mysqld they belong to InnoDB, and run until shutdown.
 ///
-/// The last thread to exit frees the memory, so one of the two exits promptly. The result is empty before Linux 6.9.
+/// Only the last thread to exit is delayed by freeing the memory, so at least one of the two exits promptly. The result
+/// is empty before Linux 6.9.
 fn watch_threads(pid: Pid) -> Vec<AsyncFd<OwnedFd>> {
-    let tasks = fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero()))
-        .into_iter()
-        .flatten()
-        .flatten();
-    let threads = tasks.filter_map(|task| Pid::from_raw(task.file_name().to_str()?.parse().ok()?));
-    threads
+    procfs::threads(pid)
         .filter(|thread| *thread != pid)
         .take(2)
         .filter_map(|thread| open_pidfd(thread, PIDFD_THREAD).ok())
@@ -329,73 +404,41 @@ fn open_pidfd(pid: Pid, flags: PidfdFlags) -> io::Result<AsyncFd<OwnedFd>> {
 
 /// Returns the pid that called `listen()` on the socket, if this PID namespace can see it.
 fn listener(socket: &Path) -> Result<Option<Pid>, FindError> {
-    let missing = |source: io::Error| FindError::NoListener {
+    let stream = connect_without_blocking(socket)?;
+    match socket_peercred(&stream) {
+        Ok(credentials) => Ok(Some(credentials.pid)),
+        Err(error) => Err(FindError::unidentified(socket, error.to_string())),
+    }
+}
+
+/// Connects to `socket` if its owner is trusted, and returns the connection.
+fn connect_without_blocking(socket: &Path) -> Result<OwnedFd, FindError> {
+    let no_listener = |source: io::Error| FindError::NoListener {
         socket: socket.to_owned(),
         source,
     };
-    let no_listener = |error: Errno| missing(error.into());
-    let trusted = TrustedSocket::open(socket).map_err(missing)?;
+    let trusted = TrustedSocket::open(socket).map_err(no_listener)?;
+
     // A frozen server's backlog fills up. A blocking connect would then hang the guard's only thread.
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
-    let stream = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None).map_err(no_listener)?;
+    let stream =
+        socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None).map_err(|error| no_listener(error.into()))?;
+
     // mysqld counts this as an aborted connect. That is harmless: max_connect_errors does not apply to unix sockets.
-    match SocketAddrUnix::new(trusted.path().map_err(missing)?).and_then(|address| connect(&stream, &address)) {
-        Ok(()) => {}
-        Err(Errno::AGAIN) => {
-            return Err(FindError::Transient {
-                socket: socket.to_owned(),
-                why: "the listen backlog is full",
-            });
-        }
-        Err(error) => return Err(no_listener(error)),
-    }
-    match socket_peercred(&stream) {
-        Ok(credentials) => Ok(Some(credentials.pid)),
-        Err(error) => Err(FindError::Unidentified {
+    let path = trusted.path().map_err(no_listener)?;
+    let connected = SocketAddrUnix::new(path).and_then(|address| connect(&stream, &address));
+    match connected {
+        Ok(()) => Ok(stream),
+        Err(Errno::AGAIN) => Err(FindError::Transient {
             socket: socket.to_owned(),
-            why: error.to_string(),
+            why: "the listen backlog is full",
         }),
+        Err(error) => Err(no_listener(error.into())),
     }
 }
 
-/// Field 22 of `/proc/PID/stat`: clock ticks after boot.
-fn start_ticks(pid: Pid) -> io::Result<u64> {
-    stat(pid.as_raw_nonzero())?
-        .split(' ')
-        .nth(19)
-        .and_then(|ticks| ticks.parse().ok())
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "no start time in /proc/PID/stat"))
-}
-
-/// Whether a process was killed or is exiting. A stalled disk can keep such a process, and its locks, alive.
-pub fn is_dying(pid: u32) -> bool {
-    stat(pid).is_ok_and(|stat| shows_exit(&stat))
-}
-
-/// Field numbers are those of `proc_pid_stat(5)`. State `D` proves nothing: any page fault can cause it.
-fn shows_exit(stat: &str) -> bool {
-    const PF_EXITING: u64 = 0x4;
-    const PF_SIGNALED: u64 = 0x400;
-    const SIGKILL_PENDING: u64 = 1 << 8;
-    let field = |number: usize| {
-        stat.split(' ')
-            .nth(number - 3)
-            .and_then(|text| text.parse::<u64>().ok())
-            .unwrap_or(0)
-    };
-    stat.starts_with('Z') || field(9) & (PF_EXITING | PF_SIGNALED) != 0 || field(31) & SIGKILL_PENDING != 0
-}
-
-/// Returns `/proc/PID/stat` from field 3 on. Field 2, the command name, may contain spaces and parentheses.
-fn stat(pid: impl std::fmt::Display) -> io::Result<String> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    Ok(stat
-        .rsplit_once(") ")
-        .map(|(_, after)| after.to_owned())
-        .unwrap_or_default())
-}
-
-/// Checks the command line, which also works for renamed packages and builds started through a loader.
+/// Returns whether the process's command line names mysqld. This also works for renamed packages, and for builds that
+/// are started through a loader.
 fn is_mysqld(pid: Pid) -> bool {
     fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).is_ok_and(|cmdline| names_mysqld(&cmdline))
 }
@@ -570,14 +613,6 @@ mod tests {
         watched.exited().await;
         assert!(is_dying(child.0.id()), "a zombie counts as dying");
         assert!(!is_dying(std::process::id()));
-    }
-
-    #[test]
-    fn waiting_for_a_disk_is_not_dying() {
-        let stat = |flags: u64, pending: u64| format!("D 1 1 1 0 -1 {flags} {}{pending} 0", "0 ".repeat(21));
-        assert!(!shows_exit(&stat(0x40_0100, 0)));
-        assert!(shows_exit(&stat(0x40_0100, 256)));
-        assert!(shows_exit(&stat(0x40_0104, 0)));
     }
 
     #[tokio::test]

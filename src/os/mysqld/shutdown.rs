@@ -8,6 +8,17 @@ use std::{fs, io};
 
 use crate::os::files::errors::if_exists;
 
+// Columns of the socket tables, counted from 0 (`proc_net(5)`).
+const TCP_INODE_COLUMN: usize = 9;
+const UNIX_INODE_COLUMN: usize = 6;
+const UNIX_PATH_COLUMN: usize = 7;
+/// The state of a TCP socket, or the flags of a unix socket.
+const STATE_COLUMN: usize = 3;
+
+// What a listening socket has in that column.
+const TCP_LISTEN: &str = "0A";
+const UNIX_LISTEN: &str = "00010000";
+
 /// How far a shutdown has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shutdown {
@@ -21,45 +32,63 @@ pub enum Shutdown {
 /// be read.
 pub fn phase(pid: i32) -> Option<Shutdown> {
     let inodes = socket_inodes(pid).ok()?;
-    let table =
-        |name| fs::read(format!("/proc/{pid}/net/{name}")).map(|text| String::from_utf8_lossy(&text).into_owned());
-    let tcp6 = if_exists(table("tcp6")).ok()?.unwrap_or_default();
-    classify(&inodes, &(table("tcp").ok()? + &tcp6), &table("unix").ok()?)
+
+    let tcp6 = if_exists(socket_table(pid, "tcp6")).ok()?.unwrap_or_default();
+    let tcp4 = socket_table(pid, "tcp").ok()?;
+    let unix = socket_table(pid, "unix").ok()?;
+
+    classify(&inodes, &(tcp4 + &tcp6), &unix)
 }
 
+/// Reads the table of all sockets of one protocol in the process's network namespace.
+fn socket_table(pid: i32, name: &str) -> io::Result<String> {
+    let bytes = fs::read(format!("/proc/{pid}/net/{name}"))?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Returns the inode numbers of the sockets that the process has open.
 fn socket_inodes(pid: i32) -> io::Result<HashSet<String>> {
     let mut inodes = HashSet::new();
     for entry in fs::read_dir(format!("/proc/{pid}/fd"))? {
         let Some(target) = if_exists(fs::read_link(entry?.path()))? else {
             continue;
         };
-        let inode = target
-            .to_str()
-            .and_then(|target| target.strip_prefix("socket:[")?.strip_suffix(']'));
-        inodes.extend(inode.map(str::to_owned));
+
+        if let Some(target) = target.to_str()
+            && let Some(rest) = target.strip_prefix("socket:[")
+            && let Some(inode) = rest.strip_suffix(']')
+        {
+            inodes.insert(inode.to_owned());
+        }
     }
     Ok(inodes)
 }
 
-/// The columns are described in proc_net(5).
+/// Looks up a process's socket `inodes` in the tables `tcp` and `unix`. Returns its shutdown phase, or `None` if one of
+/// the sockets is listening.
 fn classify(inodes: &HashSet<String>, tcp: &str, unix: &str) -> Option<Shutdown> {
-    const TCP_LISTEN: &str = "0A";
-    const UNIX_LISTEN: &str = "00010000";
-    let column = |line, index| str::split_whitespace(line).nth(index);
-    let owned = |line, index| column(line, index).is_some_and(|inode| inodes.contains(inode));
-    let tcp = tcp.lines().filter(|line| owned(*line, 9));
+    let belongs_to_process =
+        |row: &str, inode_column| column(row, inode_column).is_some_and(|inode| inodes.contains(inode));
+    let tcp_sockets = tcp.lines().filter(|row| belongs_to_process(row, TCP_INODE_COLUMN));
+
     // Accepted connections carry the listener's path. The connection to the journal has none.
-    let unix = unix
+    let unix_sockets = unix
         .lines()
-        .filter(|line| owned(*line, 6) && column(*line, 7).is_some());
+        .filter(|row| belongs_to_process(row, UNIX_INODE_COLUMN))
+        .filter(|row| column(row, UNIX_PATH_COLUMN).is_some());
+
     let mut phase = Shutdown::Disconnected;
-    for socket in tcp.chain(unix) {
-        if matches!(column(socket, 3), Some(TCP_LISTEN | UNIX_LISTEN)) {
+    for socket in tcp_sockets.chain(unix_sockets) {
+        if matches!(column(socket, STATE_COLUMN), Some(TCP_LISTEN | UNIX_LISTEN)) {
             return None;
         }
         phase = Shutdown::Draining;
     }
     Some(phase)
+}
+
+fn column(row: &str, index: usize) -> Option<&str> {
+    row.split_whitespace().nth(index)
 }
 
 #[cfg(test)]

@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags};
 
+use crate::os::files::private::{WORLD_WRITE, is_root_or_current_user};
+
 /// A socket file with a trusted owner, held open.
 #[derive(Debug)]
 pub(crate) struct TrustedSocket(File);
@@ -23,15 +25,21 @@ impl TrustedSocket {
     /// It cannot be opened. An untrusted owner gives `ConnectionRefused`, because mysqld is not listening there.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let file = File::from(rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?);
-        let owners = [fs::symlink_metadata(path)?.uid(), file.metadata()?.uid()];
-        let Some(uid) = owners.into_iter().find(|uid| !is_trusted(*uid, path)) else {
-            return Ok(Self(file));
-        };
-        let why = format!(
-            "the socket's owner is uid {uid}, which is not known to be mysqld's user \
-             (see docs/reference/security.md#local-users)"
-        );
-        Err(io::Error::new(io::ErrorKind::ConnectionRefused, why))
+
+        // The owners can differ if `path` is a symbolic link.
+        let path_owner = fs::symlink_metadata(path)?.uid();
+        let socket_owner = file.metadata()?.uid();
+        for uid in [path_owner, socket_owner] {
+            if !is_trusted(uid, path) {
+                let why = format!(
+                    "the socket's owner is uid {uid}, which is not known to be mysqld's user \
+                     (see docs/reference/security.md#local-users)"
+                );
+                return Err(io::Error::new(io::ErrorKind::ConnectionRefused, why));
+            }
+        }
+
+        Ok(Self(file))
     }
 
     /// Returns a path that leads to this file for as long as `self` lives, also in a child process.
@@ -42,30 +50,53 @@ impl TrustedSocket {
     }
 }
 
-/// Trusts root, our own user, the user `mysql`, and a user to whom one of the first two gave the socket's directory.
+/// Returns whether `uid` may own mysqld's socket.
 fn is_trusted(uid: u32, socket: &Path) -> bool {
-    let is_admin = |uid| uid == 0 || uid == rustix::process::geteuid().as_raw();
-    // Links are not followed, or their owner could redirect them between two checks.
-    let is_given = |directory: &Path| {
-        let is_shared = || {
-            directory
-                .parent()
-                .is_none_or(|above| fs::metadata(above).map_or(true, |above| above.mode() & 0o002 != 0))
-        };
-        fs::symlink_metadata(directory).is_ok_and(|entry| is_admin(entry.uid()) || (entry.uid() == uid && !is_shared()))
-    };
-    let was_given_directory = || {
-        let owns = |directory: &Path| fs::metadata(directory).is_ok_and(|directory| directory.uid() == uid);
-        socket.ancestors().skip(1).all(is_given) && socket.parent().is_some_and(owns)
-    };
-    is_admin(uid) || was_given_directory() || mysql_uid() == Some(uid)
+    is_root_or_current_user(uid) || was_given_socket_directory(uid, socket) || mysql_uid() == Some(uid)
 }
 
+/// Returns whether root or the current user gave the socket's directory to `uid`.
+fn was_given_socket_directory(uid: u32, socket: &Path) -> bool {
+    let mut ancestors = socket.ancestors().skip(1);
+    if !ancestors.all(|ancestor| is_trusted_ancestor(ancestor, uid)) {
+        return false;
+    }
+
+    let Some(directory) = socket.parent() else {
+        return false;
+    };
+    fs::metadata(directory).is_ok_and(|metadata| metadata.uid() == uid)
+}
+
+/// Returns whether `directory` belongs to root or the current user. It may also belong to `uid`, unless any user could
+/// have created it.
+fn is_trusted_ancestor(directory: &Path, uid: u32) -> bool {
+    // Links are not followed, or their owner could redirect them between two checks.
+    let Ok(metadata) = fs::symlink_metadata(directory) else {
+        return false;
+    };
+
+    let owner = metadata.uid();
+    is_root_or_current_user(owner) || (owner == uid && has_protected_parent(directory))
+}
+
+/// Returns whether the parent of `directory` is known not to be world-writable.
+fn has_protected_parent(directory: &Path) -> bool {
+    let Some(parent) = directory.parent() else {
+        return false;
+    };
+    fs::metadata(parent).is_ok_and(|metadata| metadata.mode() & WORLD_WRITE == 0)
+}
+
+/// Returns the uid of the user `mysql`, or `None` if `/etc/passwd` does not list one.
 fn mysql_uid() -> Option<u32> {
     let users = fs::read_to_string("/etc/passwd").ok()?;
-    users
-        .lines()
-        .find_map(|line| line.strip_prefix("mysql:")?.split(':').nth(1)?.parse().ok())
+    users.lines().find_map(|line| {
+        // A line starts with `name:password:uid`.
+        let after_name = line.strip_prefix("mysql:")?;
+        let uid = after_name.split(':').nth(1)?;
+        uid.parse().ok()
+    })
 }
 
 #[cfg(test)]

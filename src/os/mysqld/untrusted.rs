@@ -31,6 +31,7 @@ impl RegularFile {
     pub(super) fn find(directory: impl AsFd, path: &Path) -> io::Result<Self> {
         let handle = open(directory, path, OFlags::PATH | OFlags::NOFOLLOW)?;
         let metadata = handle.metadata()?;
+
         if metadata.is_symlink() {
             return Err(io::Error::other(
                 "the file is a symbolic link (only its directory may be one)",
@@ -44,36 +45,34 @@ impl RegularFile {
 
     /// Fails unless the file belongs to mysqld's user, who could access it without the agent's help.
     pub(super) fn owned_by(self, uid: u32) -> io::Result<Self> {
-        match self.metadata.uid() {
-            owner if owner == uid => Ok(self),
-            owner => Err(io::Error::other(format!(
-                "the file's owner is uid {owner}, but mysqld runs as uid {uid}"
-            ))),
+        let owner = self.metadata.uid();
+        if owner != uid {
+            let why = format!("the file's owner is uid {owner}, but mysqld runs as uid {uid}");
+            return Err(io::Error::other(why));
         }
+        Ok(self)
     }
 
     /// Fails if the file has a second name.
     pub(super) fn without_hard_links(self) -> io::Result<Self> {
-        match self.metadata.nlink() {
-            0 | 1 => Ok(self),
-            links => Err(io::Error::other(format!(
-                "the file has {links} hard links (only one is allowed)"
-            ))),
+        let links = self.metadata.nlink();
+        if links > 1 {
+            let why = format!("the file has {links} hard links (only one is allowed)");
+            return Err(io::Error::other(why));
         }
+        Ok(self)
     }
 
     /// Opens the inode that was checked. `O_NONBLOCK` keeps its owner from stalling the call with a file lease.
     pub(super) fn open(&self, access: OFlags) -> io::Result<File> {
-        open(
-            CWD,
-            format!("/proc/self/fd/{}", self.handle.as_raw_fd()).as_ref(),
-            access | OFlags::NONBLOCK,
-        )
+        let path = format!("/proc/self/fd/{}", self.handle.as_raw_fd());
+        open(CWD, path.as_ref(), access | OFlags::NONBLOCK)
     }
 
     /// Reads the file as text. Fails if it is larger than `limit` bytes.
     pub(super) fn text(&self, limit: u64) -> io::Result<String> {
-        let text = io::read_to_string(self.open(OFlags::RDONLY)?.take(limit + 1))?;
+        let file = self.open(OFlags::RDONLY)?;
+        let text = io::read_to_string(file.take(limit + 1))?;
         if text.len() as u64 > limit {
             return Err(io::Error::other(format!("the file is larger than {limit} bytes")));
         }

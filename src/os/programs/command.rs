@@ -41,6 +41,7 @@ pub(super) fn prepare(argv: &[String]) -> io::Result<Command> {
     let (program, arguments) = argv
         .split_first()
         .ok_or_else(|| io::Error::other("the command is empty"))?;
+
     let mut command = Command::new(program);
     command.args(arguments);
     Ok(command)
@@ -56,34 +57,46 @@ const MAX_OUTPUT_BYTES: u64 = 16 * 1024;
 pub(super) struct Group(Child);
 
 impl Group {
+    /// Starts `command` as the leader of a new process group.
+    ///
     /// Spawning blocks until the kernel has loaded the program, from a disk that may hang. It runs on a background
     /// thread, so that a fence can go on to SIGKILL. A command that starts after the caller gave up is killed at once.
     pub(super) async fn spawn_in_background(mut command: Command) -> io::Result<Self> {
         spawn_blocking(move || command.stdin(Stdio::null()).process_group(0).spawn().map(Group)).await?
     }
 
-    /// Waits up to `limit` for the leader, then kills the whole group.
+    /// Waits up to `limit` for the group leader to exit, then kills the whole group.
+    ///
+    /// # Errors
+    /// The group leader failed, or did not exit in time.
     pub(super) async fn wait_and_kill(mut self, limit: Duration) -> Result<(), CommandError> {
-        let leader = self.leader();
-        let exited = async {
-            match leader.map(watch) {
-                Some(Ok(leader)) => drop(leader.readable().await),
-                _ => drop(self.0.wait().await),
-            }
-        };
-        let in_time = timeout(limit, exited).await.is_ok();
+        let exited_in_time = timeout(limit, self.leader_exited()).await.is_ok();
+
         // Kill before reaping, while the pid cannot be reused.
         self.kill();
+
         // A process blocked on a disk dies only when the I/O completes.
         match timeout(EXIT_TIMEOUT, self.0.wait()).await {
-            Ok(status) if in_time => check_status(status?),
+            Ok(status) if exited_in_time => check_status(status?),
             _ => Err(CommandError::TimedOut(limit)),
         }
     }
 
-    /// Returns `None` once the leader is reaped, because its pid may be reused.
+    /// Waits until the group leader has exited. Does not reap it, unless no pidfd can be opened.
+    async fn leader_exited(&mut self) {
+        if let Some(leader) = self.leader()
+            && let Ok(pidfd) = watch(leader)
+        {
+            let _ = pidfd.readable().await;
+        } else {
+            let _ = self.0.wait().await;
+        }
+    }
+
+    /// Returns the group leader's pid, or `None` once it is reaped, because the pid may then be reused.
     fn leader(&self) -> Option<Pid> {
-        self.0.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?))
+        let pid = self.0.id()?;
+        Pid::from_raw(i32::try_from(pid).ok()?)
     }
 
     /// Removes the OOM protection that the child inherits from our units' `OOMScoreAdjust=`.
@@ -109,7 +122,8 @@ impl Drop for Group {
 
 /// Runs `argv`, a program and its arguments, for at most `limit`, and discards its output. Cancellation kills it.
 pub(crate) async fn run(argv: &[String], limit: Duration) -> Result<(), CommandError> {
-    run_with_output(argv, limit, Stdio::null).await.0
+    let (result, _output) = run_with_output(argv, limit, Stdio::null).await;
+    result
 }
 
 /// Like `run`. With [`Stdio::piped`], also returns up to 16 KB each of stdout and stderr, unless it times out.
@@ -123,19 +137,23 @@ pub(crate) async fn run_with_output(
         let mut command = prepare(argv)?;
         command.stdout(output()).stderr(output());
         let mut group = Group::spawn_in_background(command).await?;
-        let (out, err) = (group.0.stdout.take(), group.0.stderr.take());
+
         // Read concurrently, so that neither pipe fills up.
-        let (out, err) = tokio::join!(read_output(out), read_output(err));
+        let read_stdout = read_output(group.0.stdout.take());
+        let read_stderr = read_output(group.0.stderr.take());
+        let (stdout, stderr) = tokio::join!(read_stdout, read_stderr);
 
         // Reap the leader last. After that, a timeout could no longer kill the children that keep a pipe open.
         let status = group.0.wait().await?;
-        text = out + &err;
+        text = stdout + &stderr;
         check_status(status)
     });
+
     let result = finished.await.unwrap_or(Err(CommandError::TimedOut(limit)));
     (result, text)
 }
 
+/// Reads up to [`MAX_OUTPUT_BYTES`] from `pipe`. Returns an empty string if there is no pipe.
 async fn read_output(pipe: Option<impl AsyncRead + Unpin>) -> String {
     let mut bytes = Vec::new();
     if let Some(pipe) = pipe {

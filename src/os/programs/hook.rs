@@ -4,11 +4,10 @@
 //! rest is read and discarded, so that the hook never blocks on a full pipe.
 
 use std::io;
-use std::path::Path;
 use std::time::Duration;
 
 use mysql_ha_core::model::message::Message;
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use rustix::process::{PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::net::unix::pipe::Receiver;
 use tokio::task::spawn_blocking;
@@ -16,7 +15,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::command::{CommandError, Group, prepare};
-use crate::os::clock;
+use crate::os::{clock, procfs};
 
 /// How many bytes of a hook's output are logged.
 const MAX_LOGGED_BYTES: u64 = 16 * 1024;
@@ -27,6 +26,9 @@ const OUTPUT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// An environment variable that identifies one hook run. The hook's descendants inherit it.
 const RUN_ID_VARIABLE: &str = "MYSQL_HA_HOOK_RUN";
+
+/// How often `/proc` is scanned for a hook's descendants, at most.
+const MAX_ORPHAN_SCANS: usize = 10;
 
 /// One invocation of a hook.
 #[derive(Debug)]
@@ -49,6 +51,7 @@ impl Hook<'_> {
     pub(crate) async fn run(self) -> Result<(), Message> {
         let Self { name, limit, .. } = self;
         info!(event = "hook", hook = name, "running hooks.{name}");
+
         if let Err(error) = self.execute().await {
             warn!(
                 event = "hook_failed",
@@ -58,15 +61,18 @@ impl Hook<'_> {
             );
             return Err(Message::new(error.to_string()));
         }
+
         info!(event = "hook_done", hook = name, "hooks.{name} succeeded");
         Ok(())
     }
 
+    /// Starts the hook, logs its output, and kills all of its processes once it has exited or timed out.
     async fn execute(self) -> Result<(), CommandError> {
         let mut command = prepare(self.argv)?;
         for variable in self.secret_variables {
             command.env_remove(variable);
         }
+
         let run_id = clock::new_instance()?;
         let (reader, writer) = io::pipe()?;
         command
@@ -75,17 +81,21 @@ impl Hook<'_> {
             .stdout(writer.try_clone()?)
             .stderr(writer);
         let output = Receiver::from_owned_fd(reader.into())?;
+
         // The guard has one thread, and the disk with the program on it may hang.
         let spawned = timeout(self.limit, Group::spawn_in_background(command)).await;
         let group = spawned.map_err(|_| CommandError::TimedOut(self.limit))??;
         group.reset_oom_score();
+
         let hook = self.name;
         let mut logger = tokio::spawn(read_lines(output, move |line| {
             info!(event = "hook_output", hook, "{line}")
         }));
         let result = group.wait_and_kill(self.limit).await;
+
         // Inspecting a stuck process can block, so limit the wait.
         let _ = timeout(OUTPUT_TIMEOUT, spawn_blocking(move || kill_orphans(&run_id))).await;
+
         if timeout(OUTPUT_TIMEOUT, &mut logger).await.is_err() {
             logger.abort();
         }
@@ -95,35 +105,32 @@ impl Hook<'_> {
 
 /// Kills descendants that left the process group (`setsid`, `nohup` with job control). Finds them by environment.
 fn kill_orphans(run_id: &str) {
-    let variable = format!("{RUN_ID_VARIABLE}={run_id}");
-    let inherits = |process: &Path| {
-        let environment = std::fs::read(process.join("environ")).unwrap_or_default();
-        environment
-            .split(|byte| *byte == 0)
-            .any(|entry| entry == variable.as_bytes())
-    };
+    let assignment = format!("{RUN_ID_VARIABLE}={run_id}");
+
     // Repeat while any are found: a forking process can outrun one scan.
-    for _ in 0..10 {
-        let mut found = false;
-        for process in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
-            let pid = process
-                .file_name()
-                .to_str()
-                .and_then(|name| name.parse().ok())
-                .and_then(Pid::from_raw);
-            // Open the pidfd before checking, so that a reused pid is never signalled.
-            let Some(Ok(pidfd)) = pid.map(|pid| pidfd_open(pid, PidfdFlags::empty())) else {
-                continue;
-            };
-            if inherits(&process.path()) {
-                found = true;
-                let _ = pidfd_send_signal(&pidfd, Signal::KILL);
-            }
-        }
-        if !found {
+    for _ in 0..MAX_ORPHAN_SCANS {
+        let found_any = kill_processes_with(&assignment);
+        if !found_any {
             return;
         }
     }
+}
+
+/// Kills every process that has `assignment` (`NAME=value`) in its environment. Returns whether there was one.
+fn kill_processes_with(assignment: &str) -> bool {
+    let mut found_any = false;
+    for pid in procfs::processes() {
+        // Open the pidfd before checking, so that a reused pid is never signalled.
+        let Ok(pidfd) = pidfd_open(pid, PidfdFlags::empty()) else {
+            continue;
+        };
+
+        if procfs::environment_contains(pid, assignment) {
+            found_any = true;
+            let _ = pidfd_send_signal(&pidfd, Signal::KILL);
+        }
+    }
+    found_any
 }
 
 /// Passes the lines to `emit`, up to the log limit, and discards the rest.
@@ -136,6 +143,7 @@ async fn read_lines(output: impl AsyncRead + Unpin, mut emit: impl FnMut(&str)) 
         }
         line.clear();
     }
+
     let omitted = tokio::io::copy(&mut logged.into_inner(), &mut tokio::io::sink()).await?;
     if omitted > 0 {
         emit(&format!("({omitted} more bytes omitted)"));

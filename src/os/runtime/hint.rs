@@ -9,11 +9,13 @@ pub(crate) fn split(text: &str) -> (&str, &str) {
 
 /// Moves each hint to its own line, indented like the line that it came from.
 pub(crate) fn on_own_line(text: &str) -> String {
-    let expand = |line: &str| {
-        let indent = &line[..line.len() - line.trim_start_matches(' ').len()];
-        line.replace(Message::HINT_SEPARATOR, &format!("\n{indent}hint: "))
-    };
-    text.split_inclusive('\n').map(expand).collect()
+    let mut output = String::new();
+    for line in text.split_inclusive('\n') {
+        let indent: String = line.chars().take_while(|c| *c == ' ').collect();
+        let hint_prefix = format!("\n{indent}hint: ");
+        output.push_str(&line.replace(Message::HINT_SEPARATOR, &hint_prefix));
+    }
+    output
 }
 
 #[cfg(test)]

@@ -11,14 +11,13 @@ pub fn raise_open_files(wanted: u64) -> u64 {
     if current >= wanted {
         return current;
     }
+
     let raised = limit.maximum.map_or(wanted, |maximum| maximum.min(wanted));
-    match setrlimit(
-        Resource::Nofile,
-        Rlimit {
-            current: Some(raised),
-            maximum: limit.maximum,
-        },
-    ) {
+    let new_limit = Rlimit {
+        current: Some(raised),
+        maximum: limit.maximum,
+    };
+    match setrlimit(Resource::Nofile, new_limit) {
         Ok(()) => raised,
         Err(_) => current,
     }

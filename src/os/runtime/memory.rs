@@ -32,11 +32,15 @@ pub(crate) fn settle() -> io::Result<()> {
     // Locked pages cannot be released.
     let _ = munlockall();
     trim_heap();
-    for (start, length) in unchanged_file_pages(&std::fs::read_to_string("/proc/self/smaps")?) {
+
+    let smaps = std::fs::read_to_string("/proc/self/smaps")?;
+    for (start, length) in unchanged_file_pages(&smaps) {
         let address = std::ptr::with_exposed_provenance_mut(start);
         // SAFETY: see the module's documentation. A failed call changes nothing.
         let _ = unsafe { madvise(address, length, Advice::LinuxDontNeed) };
     }
+    drop(smaps);
+
     // Do not lock future mappings: each new thread's stack would count against the limit and could fail. The current
     // ones cover the program, its libraries, the heap, and the stacks of the fencing, log and systemd threads.
     mlockall(MlockAllFlags::CURRENT | MlockAllFlags::ONFAULT)?;
@@ -50,8 +54,13 @@ pub(crate) fn settle() -> io::Result<()> {
 /// `RLIMIT_MEMLOCK` is too low and the process lacks `CAP_IPC_LOCK`.
 pub(crate) fn lock() -> io::Result<()> {
     let mut flags = MlockAllFlags::CURRENT | MlockAllFlags::ONFAULT;
+
     // Under a finite limit, locking future mappings would make allocations fail.
-    flags.set(MlockAllFlags::FUTURE, getrlimit(Resource::Memlock).current.is_none());
+    let is_unlimited = getrlimit(Resource::Memlock).current.is_none();
+    if is_unlimited {
+        flags |= MlockAllFlags::FUTURE;
+    }
+
     Ok(mlockall(flags)?)
 }
 
@@ -70,26 +79,41 @@ fn trim_heap() {}
 /// Returns the address and length of each private, non-writable file mapping without anonymous pages.
 fn unchanged_file_pages(smaps: &str) -> Vec<(usize, usize)> {
     let mut ranges = Vec::new();
-    let mut mapping = None;
+    let mut candidate = None;
+
+    // Each mapping has a heading, followed by lines of the form `Key: value`.
     for line in smaps.lines() {
-        let mut fields = line.split_ascii_whitespace();
-        match (fields.next(), fields.next()) {
-            (Some("Anonymous:"), Some("0")) => ranges.extend(mapping.take()),
-            (Some("Anonymous:"), _) => mapping = None,
-            (Some(range), Some(permissions)) if !range.ends_with(':') => {
-                let file = fields.nth(3).is_some_and(|path| path.starts_with('/'));
-                mapping = range_of(range).filter(|_| file && matches!(permissions, "r-xp" | "r--p"));
+        let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+        match fields[..] {
+            ["Anonymous:", "0", ..] => {
+                if let Some(range) = candidate.take() {
+                    ranges.push(range);
+                }
             }
+            ["Anonymous:", ..] => candidate = None,
+            [first, _, ..] if !first.ends_with(':') => candidate = read_only_file_range(&fields),
             _ => {}
         }
     }
     ranges
 }
 
-fn range_of(range: &str) -> Option<(usize, usize)> {
-    let (start, end) = range.split_once('-')?;
-    let [start, end] = [start, end].map(|number| usize::from_str_radix(number, 16).ok());
-    Some((start?, end?.checked_sub(start?)?))
+/// Returns the address and length in a mapping's heading. `None` unless it is a private, non-writable file mapping.
+fn read_only_file_range(heading: &[&str]) -> Option<(usize, usize)> {
+    let [addresses, permissions, _offset, _device, _inode, path, ..] = *heading else {
+        return None;
+    };
+
+    let is_file = path.starts_with('/');
+    let is_private_and_read_only = matches!(permissions, "r-xp" | "r--p");
+    if !is_file || !is_private_and_read_only {
+        return None;
+    }
+
+    let (start, end) = addresses.split_once('-')?;
+    let start = usize::from_str_radix(start, 16).ok()?;
+    let end = usize::from_str_radix(end, 16).ok()?;
+    Some((start, end.checked_sub(start)?))
 }
 
 #[cfg(test)]

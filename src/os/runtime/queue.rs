@@ -42,9 +42,11 @@ impl<T: Send + 'static> Queue<T> {
     ) -> Self {
         let (jobs, receiver) = sync_channel(capacity);
         let dropped = Arc::<AtomicU64>::default();
-        let count = dropped.clone();
+
+        let shared_dropped = dropped.clone();
         let thread = std::thread::Builder::new().name(name.to_owned());
-        let _ = thread.spawn(move || work(&receiver, &count, open()));
+        let _ = thread.spawn(move || run_writer(&receiver, &shared_dropped, open()));
+
         Self { jobs, dropped }
     }
 
@@ -65,7 +67,8 @@ impl<T: Send + 'static> Queue<T> {
     }
 }
 
-fn work<T>(receiver: &Receiver<Job<T>>, dropped: &AtomicU64, mut write: impl FnMut(T, u64)) {
+/// Runs the queued jobs until every sender is gone. `write` also gets the number of items dropped since its last call.
+fn run_writer<T>(receiver: &Receiver<Job<T>>, dropped: &AtomicU64, mut write: impl FnMut(T, u64)) {
     for job in receiver {
         match job {
             Job::Write(item) => write(item, dropped.swap(0, Ordering::Relaxed)),

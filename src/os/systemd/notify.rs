@@ -52,12 +52,20 @@ pub(crate) fn stopping() {
 /// Returns the notification queue, or `None` without systemd. Sending directly could block if systemd stalls.
 fn systemd() -> Option<&'static Queue<String>> {
     static SYSTEMD: OnceLock<Option<Queue<String>>> = OnceLock::new();
-    // Errors are ignored, because only systemd can restore its socket.
-    let send = |state: String, _: u64| drop(sd_notify::notify(&[NotifyState::Custom(&state)]));
-    let start = || Queue::start("systemd", QUEUE_CAPACITY, move || send);
-    SYSTEMD
-        .get_or_init(|| std::env::var_os("NOTIFY_SOCKET").map(|_| start()))
-        .as_ref()
+
+    let queue = SYSTEMD.get_or_init(|| {
+        let runs_under_systemd = std::env::var_os("NOTIFY_SOCKET").is_some();
+        if !runs_under_systemd {
+            return None;
+        }
+        Some(Queue::start("systemd", QUEUE_CAPACITY, || send))
+    });
+    queue.as_ref()
+}
+
+/// Sends one queued notification. Errors are ignored, because only systemd can restore its socket.
+fn send(state: String, _dropped: u64) {
+    let _ = sd_notify::notify(&[NotifyState::Custom(&state)]);
 }
 
 fn enqueue(state: NotifyState<'_>) {
@@ -66,12 +74,17 @@ fn enqueue(state: NotifyState<'_>) {
     }
 }
 
-/// Waits for SIGTERM or SIGINT.
+/// Waits for SIGTERM or SIGINT. Never returns if a signal handler cannot be installed.
 pub(crate) async fn stop_signal() {
-    let (Ok(mut terminate), Ok(mut interrupt)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
-    else {
+    let terminate = signal(SignalKind::terminate());
+    let interrupt = signal(SignalKind::interrupt());
+    let Ok(mut terminate) = terminate else {
         return std::future::pending().await;
     };
+    let Ok(mut interrupt) = interrupt else {
+        return std::future::pending().await;
+    };
+
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}

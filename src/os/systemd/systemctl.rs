@@ -39,13 +39,7 @@ impl Default for Systemctl {
 impl Systemctl {
     /// Returns the unit's state.
     pub(crate) async fn query(&self, unit: &str) -> Unit {
-        match self
-            .output(
-                &["show", "-p", "LoadState,ActiveState,SubState,Job", unit],
-                QUERY_TIMEOUT,
-            )
-            .await
-        {
+        match self.show(unit, "LoadState,ActiveState,SubState,Job").await {
             Ok(text) => Unit::of(&text),
             Err(why) => Unit::Unresponsive(why.text().to_owned()),
         }
@@ -61,11 +55,10 @@ impl Systemctl {
         if !allowed(&state) {
             return Err(Message::new(format!("the unit's state has changed ({state})")));
         }
+
         // Ignore errors here. `start` reports any real problem.
         let _ = self.output(&["reset-failed", unit], QUERY_TIMEOUT).await;
-        self.output(&["start", "--job-mode=fail", "--no-ask-password", unit], START_TIMEOUT)
-            .await
-            .map(drop)
+        self.run(&["start", "--job-mode=fail", "--no-ask-password", unit]).await
     }
 
     /// Reads the unit's settings.
@@ -73,22 +66,18 @@ impl Systemctl {
     /// # Errors
     /// `systemctl` fails or prints no `LoadState`.
     pub(crate) async fn settings(&self, unit: &str) -> Result<Settings, Message> {
-        let text = self
-            .output(
-                &["show", "-p", "LoadState,Restart,ExecStop,ExecStartPre", unit],
-                QUERY_TIMEOUT,
-            )
-            .await?;
-        let value = |key| property(&text, key).map(str::to_owned);
-        let load = value("LoadState").ok_or_else(|| format!("no LoadState in '{}'", text.trim()))?;
-        // An earlier command could stop mysqld with commits that no replica has.
-        let prestop = commands(&text, "ExecStop")
-            .next()
-            .is_some_and(|first| first.contains("prestop"));
+        let text = self.show(unit, "LoadState,Restart,ExecStop,ExecStartPre").await?;
+        let load = property(&text, "LoadState").ok_or_else(|| format!("no LoadState in '{}'", text.trim()))?;
+        let restart = property(&text, "Restart").unwrap_or_default();
+
+        // `prestop` must come first. An earlier command could stop mysqld with commits that no replica has.
+        let first_stop_command = commands(&text, "ExecStop").next();
+        let prestop = first_stop_command.is_some_and(|command| command.contains("prestop"));
         let prestart = commands(&text, "ExecStartPre").any(|command| command.contains("prestart"));
+
         Ok(Settings {
-            load,
-            restart: value("Restart").unwrap_or_default(),
+            load: load.to_owned(),
+            restart: restart.to_owned(),
             prestop,
             prestart,
         })
@@ -96,7 +85,7 @@ impl Systemctl {
 
     /// Returns one property of the unit, or `None` if systemd does not answer.
     pub(crate) async fn property(&self, unit: &str, name: &str) -> Option<String> {
-        let text = self.output(&["show", "-p", name, unit], QUERY_TIMEOUT).await.ok()?;
+        let text = self.show(unit, name).await.ok()?;
         property(&text, name).map(str::to_owned)
     }
 
@@ -108,21 +97,23 @@ impl Systemctl {
         self.output(arguments, START_TIMEOUT).await.map(drop)
     }
 
-    /// Runs `systemctl` and returns its output.
+    /// Returns the output of `systemctl show` for a comma-separated list of properties.
+    async fn show(&self, unit: &str, properties: &str) -> Result<String, Message> {
+        self.output(&["show", "-p", properties, unit], QUERY_TIMEOUT).await
+    }
+
+    /// Runs `systemctl` and returns its output. If it fails, the error quotes the output on one line.
     async fn output(&self, arguments: &[&str], limit: Duration) -> Result<String, Message> {
-        let argv: Vec<String> = [self.0.as_str()]
-            .iter()
-            .chain(arguments)
-            .map(ToString::to_string)
-            .collect();
+        let mut argv = vec![self.0.clone()];
+        argv.extend(arguments.iter().map(ToString::to_string));
+
         let (result, text) = run_with_output(&argv, limit, Stdio::piped).await;
         let Err(error) = result else { return Ok(text) };
+
         let text = text.trim().replace('\n', " ");
         let separator = if text.is_empty() { "" } else { ": " };
-        Err(Message::new(format!(
-            "systemctl {}: {error}{separator}{text}",
-            arguments[0]
-        )))
+        let problem = format!("systemctl {}: {error}{separator}{text}", arguments[0]);
+        Err(Message::new(problem))
     }
 }
 
