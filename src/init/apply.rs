@@ -6,6 +6,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
 use std::time::Duration;
 
+use super::layout::Units;
 use super::plan::{Action, CERT_FILE, KEY_FILE};
 use super::repair::{self, Repairer};
 use crate::config::Config;
@@ -33,6 +34,7 @@ pub(crate) const PASSWORD_POLICY: u16 = 1819;
 /// `ER_DA_SSL_LIBRARY_ERROR`.
 const TLS_SETUP: u16 = 3888;
 
+/// Carries out the plan's actions on this host.
 pub(super) struct Executor<'a> {
     pub config: &'a Config,
     pub admin: Connection,
@@ -44,6 +46,8 @@ pub(super) struct Executor<'a> {
 }
 
 impl Executor<'_> {
+    /// Carries out one action.
+    ///
     /// # Errors
     /// Why the action failed, without secrets.
     pub(super) async fn run(&mut self, action: &Action) -> Result<(), Message> {
@@ -72,49 +76,58 @@ impl Executor<'_> {
                 home::record(self.config);
                 failures.first().map_or(Ok(()), |error| Err(error.message()))
             }
-            Action::DisableEvents(scheduler) => events::disable_all(&mut self.admin, *scheduler)
+            Action::DisableEvents { enable_scheduler } => events::disable_all(&mut self.admin, *enable_scheduler)
                 .await
                 .map_err(|error| self.describe(&error)),
             Action::Reconnect => {
-                repair::reconnect(own_target(self.config)).await;
+                repair::kill_other_sessions(own_target(self.config)).await;
                 Ok(())
             }
             Action::ReloadSystemd => systemctl.run(&["daemon-reload"]).await,
-            Action::Stop([guard, agent, _]) => systemctl.run(&["stop", agent, guard]).await,
-            Action::Start([guard, agent, handover]) => {
+            Action::Stop(Units { guard, agent, .. }) => systemctl.run(&["stop", agent, guard]).await,
+            Action::Start(Units { guard, agent, handover }) => {
                 systemctl.run(&["enable", "--now", guard, agent]).await?;
-                // It starts after multi-user.target, which may be waiting for our caller, such as cloud-init.
+                // This unit starts after multi-user.target, which may be waiting for our caller, such as cloud-init.
                 systemctl.run(&["enable", "--now", "--no-block", handover]).await?;
                 self.await_agent().await
             }
-            Action::Bootstrap => {
-                self.await_agent().await?;
-                // It may still report the accounts that an earlier step has repaired.
-                let name = &self.config.name;
-                let has_dump = |it: &ClusterSnapshot| {
-                    it.agents
-                        .get(name)
-                        .is_some_and(|it| problems::dump(&it.record).is_some())
-                };
-                self.tree.until(TIMEOUT, |cluster| !has_dump(cluster)).await;
-                bootstrap::bootstrap(self.config).await.map(drop).map_err(failed)
-            }
-            Action::Rejoin { donor, allow_data_loss } => {
-                self.await_agent().await?;
-                let args = rejoin::Options {
-                    clone: donor.is_some(),
-                    allow_data_loss: *allow_data_loss,
-                    data_complete: false,
-                    from: donor.clone(),
-                };
-                tokio::select! {
-                    result = rejoin::rejoin(self.config, &args, self.reporter) => result.map(drop).map_err(failed),
-                    never = start_after_clone(self.unit.filter(|_| args.clone)) => never,
-                }
-            }
+            Action::Bootstrap => self.bootstrap().await,
+            Action::Rejoin { donor, allow_data_loss } => self.rejoin(donor.clone(), *allow_data_loss).await,
         }
     }
 
+    /// Makes this server the first primary, once its agent is ready.
+    async fn bootstrap(&mut self) -> Result<(), Message> {
+        self.await_agent().await?;
+
+        // The agent may still report the accounts that an earlier step has repaired.
+        let reports_dump = |cluster: &ClusterSnapshot| {
+            let agent = cluster.agents.get(&self.config.name);
+            agent.is_some_and(|agent| problems::dump(&agent.record).is_some())
+        };
+        self.tree.until(TIMEOUT, |cluster| !reports_dump(cluster)).await;
+
+        bootstrap::bootstrap(self.config).await.map(drop).map_err(failed)
+    }
+
+    /// Makes this server a replica, once its agent is ready. With a `donor`, it clones that member first.
+    async fn rejoin(&mut self, donor: Option<String>, allow_data_loss: bool) -> Result<(), Message> {
+        self.await_agent().await?;
+
+        let args = rejoin::Options {
+            clone: donor.is_some(),
+            allow_data_loss,
+            data_complete: false,
+            from: donor,
+        };
+        let unit_to_start = if args.clone { self.unit } else { None };
+        tokio::select! {
+            result = rejoin::rejoin(self.config, &args, self.reporter) => result.map(drop).map_err(failed),
+            never = start_after_clone(unit_to_start) => never,
+        }
+    }
+
+    /// Runs `statements` as the administrator, with the session's binary logging on or off.
     async fn sql(&mut self, statements: &[String], logged: bool) -> Result<(), Message> {
         let logging = if logged { ENABLE_LOGGING } else { DISABLE_LOGGING };
         for sql in std::iter::once(logging).chain(statements.iter().map(String::as_str)) {
@@ -126,6 +139,7 @@ impl Executor<'_> {
         Ok(())
     }
 
+    /// Returns the message for `error`, without passwords, and with a hint if the cause is known.
     fn describe(&self, error: &MysqlError) -> Message {
         let hint = match error.code() {
             Some(PASSWORD_POLICY) => "relax validate_password until init is done; passwords have 32 characters",
@@ -136,17 +150,22 @@ impl Executor<'_> {
         self.repairer.mask(error.message().with_hint(hint))
     }
 
+    /// Waits until this host's agent reports a healthy server.
     async fn await_agent(&mut self) -> Result<(), Message> {
-        let name = &self.config.name;
-        let is_healthy =
-            |cluster: &ClusterSnapshot| cluster.agents.get(name)?.record.server.as_ref()?.healthy.then_some(());
-        self.tree.wait(TIMEOUT, is_healthy).await.ok_or_else(|| {
-            Message::new(format!(
-                "the agent has not reported a healthy server within {} s",
-                TIMEOUT.as_secs()
-            ))
-            .with_hint("journalctl -u 'mysql-ha-agent*'")
-        })
+        let is_healthy = |cluster: &ClusterSnapshot| {
+            let agent = cluster.agents.get(&self.config.name);
+            let server = agent.and_then(|agent| agent.record.server.as_ref());
+            server.is_some_and(|server| server.healthy)
+        };
+        if self.tree.until(TIMEOUT, is_healthy).await {
+            return Ok(());
+        }
+
+        let text = format!(
+            "the agent has not reported a healthy server within {} s",
+            TIMEOUT.as_secs()
+        );
+        Err(Message::new(text).with_hint("journalctl -u 'mysql-ha-agent*'"))
     }
 }
 
@@ -167,9 +186,15 @@ pub(super) async fn await_rejoin(config: &Config, reporter: &dyn Reporter) {
     let Ok(mut tree) = session::open(config).await else {
         return;
     };
+
+    let unit_to_start = if request.clone {
+        config.mysql.service_unit.as_deref()
+    } else {
+        None
+    };
     tokio::select! {
         _ = rejoin::wait_for_rejoin(config, &mut tree, &request, reporter) => {}
-        never = start_after_clone(config.mysql.service_unit.as_deref().filter(|_| request.clone)) => never,
+        never = start_after_clone(unit_to_start) => never,
     }
 }
 
@@ -200,8 +225,10 @@ pub(crate) fn write_like(path: &Path, text: &str, mode: u32, model: &Path) -> io
         fs::create_dir_all(directory)?;
         fs::set_permissions(directory, Permissions::from_mode(0o755))?;
     }
-    let (owner, temporary) = (fs::metadata(model)?, directory.join(".mysql-ha-init.tmp"));
-    // Left by an interrupted run. If it cannot be removed, `create_new` fails.
+    let owner = fs::metadata(model)?;
+
+    let temporary = directory.join(".mysql-ha-init.tmp");
+    // An interrupted run may have left this file. If it cannot be removed, `create_new` fails.
     let _ = fs::remove_file(&temporary);
     let mut file = fs::OpenOptions::new()
         .write(true)
@@ -214,6 +241,7 @@ pub(crate) fn write_like(path: &Path, text: &str, mode: u32, model: &Path) -> io
     file.set_permissions(Permissions::from_mode(mode))?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
+
     fs::rename(&temporary, path)?;
     fs::File::open(directory)?.sync_all()
 }

@@ -28,7 +28,8 @@ pub(crate) struct Identity {
     pub key: String,
 }
 
-/// Nothing but `name` may vary: [`issue`] rebuilds the rest instead of parsing the certificate.
+/// Returns the parameters of a CA. Nothing but `name` may vary, because [`issue`] rebuilds the rest instead of parsing
+/// the certificate.
 fn authority(name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -37,25 +38,29 @@ fn authority(name: &str) -> CertificateParams {
     params
 }
 
-/// RSA, like mysqld's own keys. Clients and `ssl_cipher` may allow nothing else.
+/// Generates an RSA key, like mysqld's own. Clients and `ssl_cipher` may allow nothing else.
 fn generate_key() -> Result<KeyPair, rcgen::Error> {
     KeyPair::generate_for(&PKCS_RSA_SHA256)
 }
 
 /// Creates a self-signed CA.
 pub(crate) fn create(cluster: &str) -> Result<Identity, rcgen::Error> {
-    let (key, mut params) = (generate_key()?, authority(&format!("{cluster:.61} CA")));
+    let key = generate_key()?;
+    // A common name has at most 64 characters.
+    let mut params = authority(&format!("{cluster:.61} CA"));
     set_validity(&mut params, Timestamp::now().as_second() + CA_LIFETIME);
+
     Ok(Identity {
         certificate: params.self_signed(&key)?.pem(),
         key: key.serialize_pem(),
     })
 }
 
-/// Starts a day early, because clocks differ. `until` is a Unix time.
+/// Makes a certificate valid up to the Unix time `until`. Its validity starts a day early, because clocks differ.
 fn set_validity(params: &mut CertificateParams, until: i64) {
-    let at = |time: i64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(time.unsigned_abs());
-    (params.not_before, params.not_after) = (at(Timestamp::now().as_second() - DAY), at(until));
+    let from_unix_time = |time: i64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(time.unsigned_abs());
+    params.not_before = from_unix_time(Timestamp::now().as_second() - DAY);
+    params.not_after = from_unix_time(until);
 }
 
 /// Returns the Unix time at which a certificate expires.
@@ -67,36 +72,35 @@ fn expiry(certificate: &str) -> Option<i64> {
 fn issuer_name(certificate: &str) -> Option<String> {
     // The OID of a common name, and the tag of a UTF8String. Its length follows.
     const PREFIX: [u8; 6] = [0x06, 3, 0x55, 4, 3, 0x0c];
+
+    // The issuer precedes the subject, so the first common name is the issuer's.
     let der = CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?;
-    let at = der.windows(PREFIX.len()).position(|bytes| bytes == PREFIX)? + PREFIX.len();
-    let (length, rest) = der[at..].split_first()?;
-    String::from_utf8(rest.get(..usize::from(*length))?.to_vec()).ok()
+    let prefix_start = der.windows(PREFIX.len()).position(|bytes| bytes == PREFIX)?;
+    let (length, rest) = der[prefix_start + PREFIX.len()..].split_first()?;
+    let name = rest.get(..usize::from(*length))?;
+    String::from_utf8(name.to_vec()).ok()
 }
 
 /// Issues a certificate for a server. It does not outlast the CA, so its own expiry is the only one to monitor.
 pub(crate) fn issue(ca: &Identity, server: &Mysql) -> Result<Identity, rcgen::Error> {
     let name = issuer_name(&ca.certificate).ok_or(rcgen::Error::CouldNotParseCertificate)?;
     let issuer = Issuer::new(authority(&name), KeyPair::from_pem(&ca.key)?);
+
     let host = &server.advertise.host;
-    let mut names = [
-        vec![host.clone()],
-        server.tls.extra_names.clone(),
-        LOOPBACK.map(str::to_owned).to_vec(),
-    ]
-    .concat();
+    let mut names = vec![host.clone()];
+    names.extend_from_slice(&server.tls.extra_names);
+    names.extend(LOOPBACK.map(str::to_owned));
     names.sort();
     names.dedup();
+
     let mut params = CertificateParams::new(names)?;
-    set_validity(
-        &mut params,
-        expiry(&ca.certificate)
-            .unwrap_or(i64::MAX)
-            .min(Timestamp::now().as_second() + LIFETIME),
-    );
+    let ca_expiry = expiry(&ca.certificate).unwrap_or(i64::MAX);
+    set_validity(&mut params, ca_expiry.min(Timestamp::now().as_second() + LIFETIME));
     params
         .distinguished_name
         .push(DnType::CommonName, format!("{host:.64}"));
     params.use_authority_key_identifier_extension = true;
+
     let key = generate_key()?;
     Ok(Identity {
         certificate: params.signed_by(&key, &issuer)?.pem(),

@@ -9,39 +9,43 @@ const OPTIONS: &str = include_str!("../../packaging/mysql-ha.cnf");
 const START: &str = include_str!("../../packaging/mysql-ha-start.conf");
 const STOP: &str = include_str!("../../packaging/mysql-ha-stop.conf");
 
-/// The option files that every mysqld reads. Debian has the first, and Red Hat the second.
-const GLOBAL_OPTION_FILES: [&str; 2] = ["/etc/mysql/my.cnf", "/etc/my.cnf"];
+/// The two global option files. Every mysqld reads both, but each distribution has only one.
+const DEBIAN_OPTION_FILE: &str = "/etc/mysql/my.cnf";
+const RED_HAT_OPTION_FILE: &str = "/etc/my.cnf";
 
 /// Returns a file's content, or `None` if it does not exist.
 pub(super) type Read<'a> = &'a dyn Fn(&Path) -> Option<String>;
 
-/// Returns where mysqld would read our settings, without a change to an existing file. `defaults_file` is its
-/// `--defaults-file`.
+/// Returns where mysqld would read our settings, or `None` if that would take a change to an existing file.
+/// `defaults_file` is mysqld's `--defaults-file`.
 pub(super) fn option_file(defaults_file: Option<&Path>, read: Read<'_>) -> Option<PathBuf> {
-    let included = |file: &Path| {
-        let directory = |line: &str| {
-            line.trim()
-                .strip_prefix("!includedir")
-                .map(|path| PathBuf::from(path.trim()))
-        };
-        Some(read(file)?.lines().find_map(directory)?.join("mysql-ha.cnf"))
-    };
     if let Some(file) = defaults_file {
-        return included(file);
+        return in_included_directory(file, read);
     }
-    let global = GLOBAL_OPTION_FILES.map(Path::new);
+
+    for file in [DEBIAN_OPTION_FILE, RED_HAT_OPTION_FILE] {
+        if let Some(path) = in_included_directory(Path::new(file), read) {
+            return Some(path);
+        }
+    }
+
     // Oracle's and Percona's RPMs include no directory, but leave Debian's file unused.
-    let is_free = |file: &&Path| read(file).is_none_or(|text| text.lines().next() == OPTIONS.lines().next());
-    global
-        .into_iter()
-        .find_map(included)
-        .or_else(|| Some(global[0]).filter(is_free).map(Path::to_owned))
+    let fallback = PathBuf::from(DEBIAN_OPTION_FILE);
+    let is_absent_or_ours = read(&fallback).is_none_or(|text| text.lines().next() == OPTIONS.lines().next());
+    is_absent_or_ours.then_some(fallback)
+}
+
+/// Returns the path of our file in the first `!includedir` of `option_file`, if it has one.
+fn in_included_directory(option_file: &Path, read: Read<'_>) -> Option<PathBuf> {
+    let text = read(option_file)?;
+    let directory = text.lines().find_map(|line| line.trim().strip_prefix("!includedir"))?;
+    Some(Path::new(directory.trim()).join("mysql-ha.cnf"))
 }
 
 /// Returns `packaging/mysql-ha.cnf`, without the settings that would harm this server at its next start.
-/// `is_cloned` means that a clone will replace its accounts. It loads only the plugin `libraries`.
+/// `is_cloned` means that a clone will replace its accounts. The file loads only the plugins in `libraries`.
 pub(super) fn options(server: &Server, lossless: bool, is_cloned: bool, libraries: &[&str]) -> String {
-    let omitted = |line: &str| match line.split_whitespace().next()? {
+    let reason_to_omit = |line: &str| match line.split_whitespace().next()? {
         "log_bin" => Some("the binary log keeps its name"),
         "skip_name_resolve" if server.is_on("skip_name_resolve") => None,
         "skip_name_resolve" if is_cloned => Some("the cloned accounts may be defined by host name"),
@@ -54,8 +58,15 @@ pub(super) fn options(server: &Server, lossless: bool, is_cloned: bool, librarie
         }
         _ => None,
     };
-    let render = |line| omitted(line).map_or_else(|| format!("{line}\n"), |why| format!("#{line}  # not set: {why}\n"));
-    OPTIONS.lines().map(render).collect()
+
+    let mut text = String::new();
+    for line in OPTIONS.lines() {
+        text += &match reason_to_omit(line) {
+            Some(why) => format!("#{line}  # not set: {why}\n"),
+            None => format!("{line}\n"),
+        };
+    }
+    text
 }
 
 /// Returns whether `skip_name_resolve` could lock an application out.
@@ -70,12 +81,11 @@ fn needs_host_names(server: &Server) -> bool {
 /// Returns the path and content of the drop-ins for mysqld's `unit`. `config` is the configuration file.
 pub(super) fn mysqld_drop_ins(unit: &str, config: &Path) -> [(PathBuf, String); 2] {
     let option = config_option(config);
-    [("start", START), ("stop", STOP)].map(|(what, text)| {
+    [("start", START), ("stop", STOP)].map(|(what, template)| {
+        let path = drop_in(unit, &format!("mysql-ha-{what}.conf"));
         let command = format!("/usr/bin/mysql-ha-agent pre{what}");
-        (
-            drop_in(unit, &format!("mysql-ha-{what}.conf")),
-            text.replace(&command, &format!("{command}{option}")),
-        )
+        let text = template.replace(&command, &format!("{command}{option}"));
+        (path, text)
     })
 }
 
@@ -90,8 +100,12 @@ pub(crate) fn config_option(config: &Path) -> String {
 
 /// Returns a drop-in for the agent's `unit`, if its sandbox does not cover `datadir`.
 pub(super) fn datadir_drop_in(unit: &str, datadir: &str) -> Option<(PathBuf, String)> {
+    if Path::new(datadir).starts_with("/var/lib/mysql") {
+        return None;
+    }
+
     let text = format!("# `rejoin --clone` deletes auto.cnf.\n[Service]\nReadWritePaths=\"-{datadir}\"\n");
-    (!Path::new(datadir).starts_with("/var/lib/mysql")).then(|| (drop_in(unit, "datadir.conf"), text))
+    Some((drop_in(unit, "datadir.conf"), text))
 }
 
 fn drop_in(unit: &str, name: &str) -> PathBuf {
@@ -109,14 +123,34 @@ pub(super) fn instance(config: &Path) -> Option<&str> {
     (config != default && config.parent() == default.parent()).then_some(name)
 }
 
-/// Returns the guard, agent and handover units that read `config`, if the package has any.
-pub(super) fn units(config: &Path) -> Option<[String; 3]> {
+/// The names of our systemd units for one server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Units {
+    pub guard: String,
+    pub agent: String,
+    pub handover: String,
+}
+
+impl Units {
+    pub(super) fn all(&self) -> [&str; 3] {
+        [&self.guard, &self.agent, &self.handover]
+    }
+}
+
+/// Returns the units that read `config`, or `None` if the package has none for that path.
+pub(super) fn units(config: &Path) -> Option<Units> {
     let suffix = if config == Path::new(DEFAULT_PATH) {
         String::new()
     } else {
         format!("@{}", instance(config)?)
     };
-    Some(["guard", "agent", "handover"].map(|name| format!("mysql-ha-{name}{suffix}")))
+
+    let unit = |name: &str| format!("mysql-ha-{name}{suffix}");
+    Some(Units {
+        guard: unit("guard"),
+        agent: unit("agent"),
+        handover: unit("handover"),
+    })
 }
 
 #[cfg(test)]
@@ -202,7 +236,7 @@ mod tests {
     #[test]
     fn an_instance_gets_its_own_units_and_drop_ins() {
         let config = Path::new("/etc/mysql-ha-agent/two.yaml");
-        assert_eq!(units(config).unwrap()[1], "mysql-ha-agent@two");
+        assert_eq!(units(config).unwrap().agent, "mysql-ha-agent@two");
         assert_eq!(units(Path::new("/srv/agent.yaml")), None);
         let [(path, start), (_, stop)] = mysqld_drop_ins("mysql@two.service", config);
         assert_eq!(

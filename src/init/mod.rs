@@ -1,13 +1,16 @@
 //! `init`: sets up this host (`docs/reference/init.md`).
 //!
-//! `settings` builds the configuration, `observe` inspects the host, `plan` decides and `apply` executes. Nothing
-//! changes before the whole plan is known. `verdict` then waits for the member to join.
+//! `existing` reads the host's files, and `settings` builds the configuration. `local` and `observe` inspect the host,
+//! `plan` decides and `apply` executes. Nothing changes before the whole plan is known. `verdict` then waits for the
+//! member to join.
 
 pub(crate) mod apply;
 pub(crate) mod authority;
 mod backup;
+mod existing;
 mod kubernetes;
 pub(crate) mod layout;
+mod local;
 pub(crate) mod observe;
 mod options;
 mod plan;
@@ -15,31 +18,36 @@ pub(crate) mod repair;
 pub(crate) mod settings;
 mod verdict;
 
-use std::net::IpAddr;
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
+use self::apply::Executor;
+use self::existing::Setup;
 pub(crate) use self::kubernetes::node_zone;
-use self::observe::{LOCK_WAIT, unreachable};
+use self::local::Local;
+use self::observe::unreachable;
 pub(crate) use self::options::Options;
-use self::plan::{Account, Input, Plan, Role, Tls};
+use self::plan::{Account, Backup, Input, Plan, Role, Tls};
 use self::settings::Draft;
 use self::verdict::{POLL, SETTLE_TIMEOUT};
 use crate::check::report::Report;
-use crate::config::{self, Config, HostPort};
+use crate::config::Config;
 use crate::local_server::directories::{private_directories, trusted_directories};
-use crate::local_server::mysqld;
 use crate::mysql::admin::provision::Server;
-use crate::mysql::connection::error::MysqlError;
-use crate::mysql::connection::{Connection, STATEMENT_TIMEOUT, Target};
-use crate::operations::{Reporter, session};
+use crate::operations::Reporter;
+use crate::operations::session::{self, Tree};
 use crate::os::runtime::exit::{Exit, SubcommandError, refused, usage};
 use mysql_ha_core::model::message::Message;
-use mysql_ha_core::model::snapshot::Session;
+use mysql_ha_core::model::records::AgentRecord;
+use mysql_ha_core::model::snapshot::{ClusterSnapshot, Session};
 
-/// The result; the JSON form of `init --json`.
+/// The plan reads only files that are smaller than this many bytes.
+const FILE_SIZE_LIMIT: u64 = 1 << 20;
+
+/// The result of `init`, which `--json` prints as it is.
 #[derive(Serialize)]
 pub(crate) struct Outcome {
     /// Whether anything was changed, or would be without `--dry-run`.
@@ -55,6 +63,18 @@ pub(crate) struct Outcome {
 }
 
 impl Outcome {
+    /// Returns the outcome of a dry run of `plan`.
+    fn of_plan(plan: &Plan) -> Self {
+        Self {
+            changed: !plan.steps.is_empty(),
+            role: plan.role,
+            steps: plan.steps.iter().map(|step| step.text.clone()).collect(),
+            check: None,
+            unfinished: None,
+            next: plan.next.clone(),
+        }
+    }
+
     pub(crate) fn exit(&self) -> Exit {
         if self.unfinished.is_some() {
             Exit::No
@@ -70,78 +90,79 @@ impl Outcome {
 /// Exit code 1 if a step fails. With any other code, nothing was changed.
 pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -> Result<Outcome, SubcommandError> {
     let path = &std::path::absolute(path).map_err(|error| usage(error.to_string()))?;
-    let replicas = &args.replicas;
-    let names = replicas
+    // Only the DNS check needs the addresses in `--replicas NAME=ADDRESS`.
+    let replica_entries = &args.replicas;
+    let names = replica_entries
         .iter()
-        .map(|entry| observe::name_and_host(entry).0.to_owned())
-        .collect();
+        .map(|entry| observe::name_and_host(entry).0.to_owned());
     let args = &Options {
-        replicas: names,
+        replicas: names.collect(),
         ..args.clone()
     };
-    let secrets = match &args.join {
-        Some(file) => observe::secrets(file).map(Some),
-        None => observe::settings(&settings::secrets_path(path)),
-    };
-    let (mut existing, mut secrets) = (observe::settings(path).map_err(usage)?, secrets.map_err(usage)?);
-    let (mut previous, mut copied) = (config::load(path).ok(), Vec::new());
-    // A copy of a whole machine has the configuration and the secrets of its origin.
-    if let Some(Err(refusal)) = previous.as_ref().map(session::check_not_a_copy) {
-        if !(args.clone && args.join.is_some() || args.bootstrap && args.cluster.is_some()) {
-            return Err(refusal);
-        }
-        (existing, previous, secrets) = (None, None, secrets.filter(|_| args.join.is_some()));
-        copied = ["secrets", "secrets.new", "ca.pem"]
-            .map(|extension| path.with_extension(extension))
-            .into();
-        copied.push(path.clone());
-        copied.retain(|file| file.exists() && args.join.as_ref().is_none_or(|join| !is_same_file(file, join)));
+
+    let mut setup = Setup::read(args, path)?;
+    let may_resume = setup.draft.exists && !args.dry_run && !args.restore;
+    if may_resume && let Some(previous) = &setup.previous {
+        apply::await_rejoin(previous, reporter).await;
     }
-    let is_corrected = match (&mut existing, &previous) {
-        (Some(settings), Some(previous)) if observe::is_provisional(previous, path) => {
-            settings.correct(args, path, secrets.as_ref()).map_err(usage)?
-        }
-        _ => false,
-    };
-    let share = args.share.as_deref().map(observe::secrets).transpose().map_err(usage)?;
-    let mut draft = Draft::new(args, path, existing, secrets, share).map_err(usage)?;
-    draft.exists &= !is_corrected;
-    if let Some(previous) = previous.filter(|_| draft.exists && !args.dry_run && !args.restore) {
-        apply::await_rejoin(&previous, reporter).await;
+
+    let mut local = local::inspect(args, path, &mut setup.draft).await?;
+    if !setup.draft.exists {
+        observe::resolve_config(&local.config).await.map_err(usage)?;
     }
-    let Local {
-        config,
-        target,
-        mut admin,
-        mut server,
-        pid,
-        unit,
-    } = inspect(args, path, &mut draft).await?;
-    observe::resolve(replicas, &config, &server, !draft.exists)
+    observe::resolve_replicas(replica_entries, &local.config, &local.server)
         .await
         .map_err(usage)?;
-    private_directories(&config)?;
-    let mut tree = session::open(&config).await?;
+    private_directories(&local.config)?;
+
+    let mut tree = session::open(&local.config).await?;
     let cluster = tree.now();
-    session::check_not_restoring(&cluster, &config.name)?;
+    session::check_not_restoring(&cluster, &local.config.name)?;
+    check_zookeeper(&local.config, &tree, &cluster).await?;
+
+    let planner = Planner {
+        args,
+        path,
+        setup: &setup,
+        cluster: &cluster,
+        reporter,
+    };
+    let plan = planner.plan(&mut local).await?;
+    reporter.step(&describe(&local.config, &local.server, &plan));
+
+    if args.dry_run {
+        return Ok(Outcome::of_plan(&plan));
+    }
+    execute(&plan, local, path, &mut tree, reporter).await
+}
+
+/// Returns whether the configuration at `path` is still the package's example. Does not consume a pipe.
+pub(crate) fn is_pending(path: &Path) -> bool {
+    path.is_file() && observe::settings(path).is_ok_and(|file| file.is_some_and(|settings| settings.is_example()))
+}
+
+/// Checks that ZooKeeper grants a usable session timeout, and lets this host write the cluster's nodes.
+async fn check_zookeeper(config: &Config, tree: &Tree, cluster: &ClusterSnapshot) -> Result<(), SubcommandError> {
     if let Session::Connected { granted, .. } = cluster.session {
         config.timing(granted).check().map_err(usage)?;
     }
+
     if tree.denies_writes().await == Some(true) {
-        return Err(refused(
-            Message::new(format!(
-                "the cluster '{}' already exists in ZooKeeper, with another password",
-                config.cluster
-            ))
-            .with_hint(
-                "to join it, use --join with its current secrets file, which must have the \
-                 zookeeper.auth.password of a member's agent.yaml",
-            )
-            .with_hint("for a new cluster, choose another name"),
-        ));
+        let message = Message::new(format!(
+            "the cluster '{}' already exists in ZooKeeper, with another password",
+            config.cluster
+        ))
+        .with_hint(
+            "to join it, use --join with its current secrets file, which must have the \
+             zookeeper.auth.password of a member's agent.yaml",
+        )
+        .with_hint("for a new cluster, choose another name");
+        return Err(refused(message));
     }
+
     if tree.writer.root_is_closed().await {
-        let (root, name) = (&config.zookeeper.root, &config.cluster);
+        let root = &config.zookeeper.root;
+        let name = &config.cluster;
         let message = Message::new(format!(
             "cannot create {root}/{name} in ZooKeeper: {root} belongs to another ZooKeeper password"
         ))
@@ -154,248 +175,187 @@ pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -
         ));
         return Err(SubcommandError::new(Exit::Refused, message));
     }
+    Ok(())
+}
 
-    let host = backup::Host {
-        args,
-        config: &config,
-        has_config: draft.exists,
-        server: &server,
-        cluster: &cluster,
-    };
-    let mut backup = host.backup(&mut admin).await?;
-    let restored = server.clone();
-    match &mut backup {
-        Some(backup) => {
-            backup.files.extend(copied);
-            server = backup.cleaned(server);
+/// Gathers the observations that the plan depends on.
+struct Planner<'a> {
+    args: &'a Options,
+    /// The configuration file.
+    path: &'a Path,
+    setup: &'a Setup,
+    cluster: &'a ClusterSnapshot,
+    reporter: &'a dyn Reporter,
+}
+
+impl Planner<'_> {
+    /// Observes the host and returns the plan for it. Updates `local.server` to the state that the plan assumes.
+    async fn plan(&self, local: &mut Local) -> Result<Plan, SubcommandError> {
+        let backup = self.find_backup(local).await?;
+        let restored_server = local.server.clone();
+        match &backup {
+            Some(backup) => local.server = backup.cleaned(restored_server.clone()),
+            None => trusted_directories(&local.config)?,
         }
-        None => trusted_directories(&config)?,
-    }
 
-    let primary = plan::primary(&cluster, &config.name);
-    let ca = draft.authority.as_ref().map(|ca| ca.certificate.as_str());
-    let donor = args
-        .from
-        .as_ref()
-        .and_then(|from| cluster.agents.get(from))
-        .map(|node| &node.record);
-    let login_error = match primary.filter(|_| draft.secrets.is_none()) {
-        Some(primary) => observe::logins(&config, primary, donor, ca).await.err(),
-        None => None,
-    };
-    // A replica may not have applied the accounts yet.
-    let is_member = cluster
-        .topology
-        .record()
-        .is_some_and(|topology| topology.members.contains_key(&config.name));
-    let may_arrive =
-        args.join.is_some() && !is_member && primary.is_some() && login_error.is_none() && !server.sources.is_empty();
-    let deadline = Instant::now() + SETTLE_TIMEOUT;
-    let accounts = loop {
-        let accounts = observe::accounts(&config, &server, &plan::accounts(args, &config))
-            .await
-            .map_err(unreachable)?;
-        if !may_arrive || accounts.get(&config.mysql.user) == Some(&Account::Ready) || Instant::now() > deadline {
-            break accounts;
-        }
-        sleep(POLL).await;
-        server = observe::server(&mut admin).await?;
-    };
-    let repairer = repair::Repairer {
-        config: &config,
-        admin: target,
-    };
-    let repairs = if is_member && backup.is_none() {
-        repairer.find(&cluster).await
-    } else {
-        Ok(Vec::new())
-    };
-    let systemd = match unit.clone() {
-        Some(unit) => Some(observe::systemd(unit, path).await),
-        None => None,
-    };
-    let input = Input {
-        args,
-        config: &config,
-        path,
-        agent_yaml: draft.agent_yaml(),
-        secrets: draft.secrets.clone(),
-        is_corrected,
-        tls: tls(&draft, &config, &server).map_err(|error| usage(format!("cannot issue a certificate: {error}")))?,
-        server: &server,
-        backup: backup.as_ref().map(|backup| (backup, &restored)),
-        accounts,
-        broken: repairs.map(|all| all.into_iter().map(|repair| repair.user).collect()),
-        cluster: &cluster,
-        login_error,
-        defaults_file: pid.and_then(observe::defaults_file),
-        systemd,
-        read: &|path| read_file(path).filter(|_| !backup.iter().any(|it| it.files.iter().any(|file| file == path))),
-    };
-    let mut plan = plan::plan(&input).map_err(refused)?;
-    if plan.role == Role::New
-        && args.clone
-        && let Some(donor) = donor.or(primary)
-    {
-        let cleared = observe::clone(&input, &repairer.admin, donor, ca)
-            .await
-            .map_err(refused)?;
-        cleared.accepted_losses().inspect(|losses| reporter.note(losses));
-    }
-    reporter.step(&describe(&config, &server, &plan));
-
-    let (mut check, mut unfinished) = (None, None);
-    if !args.dry_run {
-        let mut executor = apply::Executor {
-            config: &config,
-            admin,
-            repairer: &repairer,
-            tree: &mut tree,
-            unit: unit.as_deref(),
-            reporter,
+        let login_error = self.check_logins(&local.config).await.err();
+        let awaits_replication = login_error.is_none() && self.is_joining_replica(local);
+        let accounts = self.read_accounts(local, awaits_replication).await?;
+        let repairs = if self.is_member(&local.config) && backup.is_none() {
+            local.repairer().find(self.cluster).await
+        } else {
+            Ok(Vec::new())
         };
-        for (number, step) in (1..).zip(&plan.steps) {
-            executor.run(&step.action).await.map_err(|why| {
-                let message = why
-                    .context(format!("step {number} failed ({})", step.text))
-                    .with_hint("fix this and repeat the command, which skips the steps that are done");
-                SubcommandError::new(Exit::No, message)
-            })?;
+
+        let systemd = match local.unit.clone() {
+            Some(unit) => Some(observe::systemd(unit, self.path).await),
+            None => None,
+        };
+        let draft = &self.setup.draft;
+        let tls = issue_certificate(draft, &local.config, &local.server)
+            .map_err(|error| usage(format!("cannot issue a certificate: {error}")))?;
+
+        let input = Input {
+            args: self.args,
+            config: &local.config,
+            path: self.path,
+            agent_yaml: draft.agent_yaml(),
+            secrets: draft.secrets.clone(),
+            is_corrected: self.setup.is_corrected,
+            tls,
+            server: &local.server,
+            backup: backup.as_ref().map(|backup| (backup, &restored_server)),
+            accounts,
+            broken: repairs.map(|repairs| repairs.into_iter().map(|repair| repair.user).collect()),
+            cluster: self.cluster,
+            login_error,
+            defaults_file: local.pid.and_then(observe::defaults_file),
+            systemd,
+            read: &|path| read_file(path, backup.as_ref()),
+        };
+        let plan = plan::plan(&input).map_err(refused)?;
+
+        if plan.role == Role::New && self.args.clone {
+            self.check_clone(&input, local).await.map_err(refused)?;
         }
-        let (report, problem) = verdict::wait(&config, path, &tree, &plan).await;
-        if problem.is_some() && plan.has_agent {
-            plan.next = vec!["Fix this, and repeat the command. It skips the steps that are done.".to_owned()];
-        }
-        (check, unfinished) = (Some(report), problem);
+        Ok(plan)
     }
-    let steps: Vec<String> = plan.steps.into_iter().map(|step| step.text).collect();
-    Ok(Outcome {
-        changed: !steps.is_empty(),
-        role: plan.role,
-        steps,
-        check,
-        unfinished,
-        next: plan.next,
-    })
+
+    /// Returns what came with a backup or with a copy of a whole machine, or `None` if there is nothing to clean up.
+    async fn find_backup(&self, local: &mut Local) -> Result<Option<Backup>, SubcommandError> {
+        let host = backup::Host {
+            args: self.args,
+            config: &local.config,
+            has_config: self.setup.draft.exists,
+            server: &local.server,
+            cluster: self.cluster,
+        };
+
+        let mut backup = host.backup(&mut local.admin).await?;
+        if let Some(backup) = &mut backup {
+            backup.files.extend_from_slice(&self.setup.copied_files);
+        }
+        Ok(backup)
+    }
+
+    /// Tests this host's accounts on the primary and the donor, unless there is no primary or the passwords are new.
+    async fn check_logins(&self, config: &Config) -> Result<(), Message> {
+        if self.setup.draft.secrets.is_some() {
+            return Ok(());
+        }
+        let Some(primary) = plan::primary(self.cluster, &config.name) else {
+            return Ok(());
+        };
+
+        observe::check_logins(config, primary, self.requested_donor(), self.ca()).await
+    }
+
+    /// Returns the state of the cluster's accounts on the local server. A replica may not have applied them yet, so
+    /// with `awaits_replication`, this waits up to [`SETTLE_TIMEOUT`] for the agent's account.
+    async fn read_accounts(
+        &self,
+        local: &mut Local,
+        awaits_replication: bool,
+    ) -> Result<BTreeMap<String, Account>, SubcommandError> {
+        let config = &local.config;
+        let wanted = plan::wanted_accounts(self.args, config);
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+
+        loop {
+            let accounts = observe::accounts(config, &local.server, &wanted)
+                .await
+                .map_err(unreachable)?;
+            let has_arrived = accounts.get(&config.mysql.user) == Some(&Account::Ready);
+            if !awaits_replication || has_arrived || Instant::now() > deadline {
+                return Ok(accounts);
+            }
+
+            sleep(POLL).await;
+            local.server = observe::server(&mut local.admin).await?;
+        }
+    }
+
+    /// Checks that a clone may replace the local data, and reports what `--allow-data-loss` gives up.
+    async fn check_clone(&self, input: &Input<'_>, local: &Local) -> Result<(), Message> {
+        let primary = plan::primary(self.cluster, &local.config.name);
+        let Some(donor) = self.requested_donor().or(primary) else {
+            return Ok(());
+        };
+
+        let cleared = observe::check_clone(input, &local.admin_account, donor, self.ca()).await?;
+        if let Some(losses) = cleared.accepted_losses() {
+            self.reporter.note(&losses);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the server replicates already, and is about to join a cluster that has a primary.
+    fn is_joining_replica(&self, local: &Local) -> bool {
+        let is_joining = self.args.join.is_some() && !self.is_member(&local.config);
+        let has_primary = plan::primary(self.cluster, &local.config.name).is_some();
+        is_joining && has_primary && !local.server.sources.is_empty()
+    }
+
+    fn is_member(&self, config: &Config) -> bool {
+        let topology = self.cluster.topology.record();
+        topology.is_some_and(|topology| topology.members.contains_key(&config.name))
+    }
+
+    /// Returns the agent that `--from` names, if it is running.
+    fn requested_donor(&self) -> Option<&AgentRecord> {
+        let name = self.args.from.as_ref()?;
+        self.cluster.agents.get(name).map(|node| &node.record)
+    }
+
+    /// Returns the certificate of the cluster's CA, if the secrets include one.
+    fn ca(&self) -> Option<&str> {
+        self.setup.draft.authority.as_ref().map(|ca| ca.certificate.as_str())
+    }
 }
 
-/// Returns whether the configuration at `path` is still the package's example. Does not consume a pipe.
-pub(crate) fn is_pending(path: &Path) -> bool {
-    path.is_file() && observe::settings(path).is_ok_and(|file| file.is_some_and(|settings| settings.is_example()))
-}
-
+/// Reads a file for the plan. Returns `None` if it does not exist, or if it came with `backup` and will be deleted.
+///
 /// A file that cannot be read counts as empty, so that it is never replaced. So does a FIFO, a device or a huge file,
 /// which the mysql user may have put in the data directory.
-fn read_file(path: &Path) -> Option<String> {
-    path.symlink_metadata().ok()?;
-    let is_plain = path.metadata().is_ok_and(|file| file.is_file() && file.len() < 1 << 20);
-    Some(if is_plain {
-        std::fs::read_to_string(path).unwrap_or_default()
-    } else {
-        String::new()
-    })
-}
-
-fn is_same_file(one: &Path, other: &Path) -> bool {
-    one.canonicalize().ok() == other.canonicalize().ok()
-}
-
-/// The local server, and the configuration for it.
-struct Local {
-    config: Config,
-    /// The administrator's account.
-    target: Target,
-    admin: Connection,
-    server: Server,
-    pid: Option<i32>,
-    /// mysqld's systemd unit.
-    unit: Option<String>,
-}
-
-/// Logs in as the administrator, and completes a new configuration with what the server reports.
-async fn inspect(args: &Options, path: &Path, draft: &mut Draft) -> Result<Local, SubcommandError> {
-    let login = observe::login(args.defaults_file.as_deref()).map_err(usage)?;
-    let settings = &mut draft.settings;
-    let mut config = if draft.exists {
-        config::load(path).map_err(usage)?
-    } else {
-        if let Some(socket) = login.get("socket").filter(|_| settings.text("mysql.host").is_none()) {
-            settings.fill("mysql.socket", socket.as_str());
-        }
-        // Validate the options before contacting the server, which decides these two keys.
-        let mut incomplete = settings.clone();
-        incomplete.fill("mysql.advertise", "localhost:3306");
-        incomplete.fill("mysql.replication.user", "repl");
-        incomplete.config().map_err(usage)?
-    };
-    let target = observe::administrator(&config, &login);
-    let mut admin = Connection::open_waiting(&target, STATEMENT_TIMEOUT, LOCK_WAIT)
-        .await
-        .map_err(|error| match error {
-            MysqlError::Refused { .. } if !draft.exists => SubcommandError::new(
-                Exit::MysqlUnreachable,
-                error
-                    .message()
-                    .with_hint("for another socket, add --set mysql.socket=PATH"),
-            ),
-            error => unreachable(error),
-        })?;
-    let server = observe::server(&mut admin).await?;
-    observe::filters(&config, target.clone()).await.map_err(refused)?;
-    let pid = mysqld::find_process(&config)
-        .and_then(Result::ok)
-        .map(|mysqld| mysqld.pid());
-    let unit = match (config.mysql.service_unit.clone(), pid) {
-        (None, Some(pid)) => observe::unit_of(pid).await,
-        (unit, _) => unit,
-    };
-    if !draft.exists {
-        settings.fill("name", config.name.as_str());
-        settings.fill("mysql.replication.user", settings::replication_user(&config.name));
-        settings.fill("mysql.advertise", address(&server).to_string());
-        if let Some(socket) = &config.mysql.socket {
-            settings.fill("mysql.socket", socket.display().to_string());
-        }
-        if let Some(unit) = &unit {
-            settings.fill("mysql.service_unit", unit.as_str());
-        }
-        if let Some(instance) = layout::instance(path) {
-            settings.fill("state_dir", config.state_dir.join(instance).display().to_string());
-        }
-        config = settings.config().map_err(usage)?;
+fn read_file(path: &Path, backup: Option<&Backup>) -> Option<String> {
+    let will_be_deleted = backup.is_some_and(|backup| backup.files.iter().any(|file| file == path));
+    if will_be_deleted || path.symlink_metadata().is_err() {
+        return None;
     }
-    Ok(Local {
-        config,
-        target,
-        admin,
-        server,
-        pid,
-        unit,
-    })
-}
 
-/// Returns the address at which the other hosts most likely reach the server.
-fn address(server: &Server) -> HostPort {
-    let is_specific = |ip: IpAddr| !ip.is_unspecified() && !ip.is_loopback();
-    let host = match ["report_host", "bind_address"].map(|name| server.variable(name)) {
-        ["", bound] if bound.parse().is_ok_and(is_specific) => bound.to_owned(),
-        ["", _] => rustix::system::uname().nodename().to_string_lossy().into_owned(),
-        [reported, _] => reported.to_owned(),
-    };
-    // The port is 0 with `skip_networking`, which the plan reports.
-    HostPort {
-        host,
-        port: server
-            .variable("port")
-            .parse()
-            .ok()
-            .filter(|port| *port != 0)
-            .unwrap_or(3306),
+    let is_safe_to_read = path
+        .metadata()
+        .is_ok_and(|file| file.is_file() && file.len() < FILE_SIZE_LIMIT);
+    if !is_safe_to_read {
+        return Some(String::new());
     }
+    Some(std::fs::read_to_string(path).unwrap_or_default())
 }
 
-fn tls(draft: &Draft, config: &Config, server: &Server) -> Result<Option<Tls>, rcgen::Error> {
+/// Issues a certificate in memory, in case the plan needs one. Returns `None` if the secrets include no CA.
+fn issue_certificate(draft: &Draft, config: &Config, server: &Server) -> Result<Option<Tls>, rcgen::Error> {
     let Some(ca) = &draft.authority else { return Ok(None) };
+
     let current = Path::new(server.variable("datadir")).join(&server.certificate);
     Ok(Some(Tls {
         ca: ca.certificate.clone(),
@@ -404,14 +364,18 @@ fn tls(draft: &Draft, config: &Config, server: &Server) -> Result<Option<Tls>, r
     }))
 }
 
+/// Renders the server's role and the numbered steps for the operator.
 fn describe(config: &Config, server: &Server, plan: &Plan) -> String {
+    let name = &config.name;
+    let version = server.variable("version");
+    let address = &config.mysql.advertise;
     let role = match plan.role {
         Role::Primary => "will be the primary of",
         Role::Replica => "is a replica, and will join",
         Role::New => "will be a new replica in",
         Role::Member => "is a member of",
     };
-    let (name, version, address) = (&config.name, server.variable("version"), &config.mysql.advertise);
+
     let steps: String = (1..)
         .zip(&plan.steps)
         .map(|(number, step)| format!("{number:>4}. {}\n", step.text))
@@ -421,8 +385,52 @@ fn describe(config: &Config, server: &Server, plan: &Plan) -> String {
     } else {
         format!("Plan:\n{steps}")
     };
+
     format!(
         "{name} (MySQL {version} at {address}) {role} the cluster '{}'.\n\n{steps}",
         config.cluster
     )
+}
+
+/// Runs the steps in order, and then waits for the member to join. Stops at the first step that fails.
+async fn execute(
+    plan: &Plan,
+    local: Local,
+    path: &Path,
+    tree: &mut Tree,
+    reporter: &dyn Reporter,
+) -> Result<Outcome, SubcommandError> {
+    let config = &local.config;
+    let repairer = repair::Repairer {
+        config,
+        admin: local.admin_account,
+    };
+    let mut executor = Executor {
+        config,
+        admin: local.admin,
+        repairer: &repairer,
+        tree,
+        unit: local.unit.as_deref(),
+        reporter,
+    };
+
+    for (number, step) in (1..).zip(&plan.steps) {
+        if let Err(why) = executor.run(&step.action).await {
+            let message = why
+                .context(format!("step {number} failed ({})", step.text))
+                .with_hint("fix this and repeat the command, which skips the steps that are done");
+            return Err(SubcommandError::new(Exit::No, message));
+        }
+    }
+
+    let verdict = verdict::wait(config, path, tree, plan).await;
+    let mut outcome = Outcome {
+        check: Some(verdict.report),
+        unfinished: verdict.problem,
+        ..Outcome::of_plan(plan)
+    };
+    if outcome.unfinished.is_some() && plan.has_agent {
+        outcome.next = vec!["Fix this, and repeat the command. It skips the steps that are done.".to_owned()];
+    }
+    Ok(outcome)
 }

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use mysql_ha_topology::tls::files::Files;
 use rustix::fs::{MemfdFlags, memfd_create};
 
-use super::layout;
-use super::plan::{Account, Input, Systemd, is_same_host};
+use super::layout::{self, Units};
+use super::plan::{Account, Input, Systemd, WantedAccount, is_same_host};
 use super::settings::{SIGNATURE, Settings, replication_user};
 use crate::config::{Config, Secret};
 use crate::local_server::target::{account, own_target};
@@ -33,6 +33,9 @@ use mysql_ha_core::recovery::gate::{self, Cleared, Donor};
 
 /// `lock_wait_timeout` in seconds. `super_read_only` waits for the applier's transactions.
 pub(super) const LOCK_WAIT: u64 = 10;
+
+/// The permission bit that lets all users read a file.
+const WORLD_READABLE: u32 = 0o004;
 
 fn read_optional(path: &Path) -> Result<Option<String>, Message> {
     match std::fs::read_to_string(path) {
@@ -56,10 +59,16 @@ pub(crate) fn settings(path: &Path) -> Result<Option<Settings>, Message> {
 
 /// Returns whether `init` wrote this configuration, and no agent has managed the server with it yet.
 pub(super) fn is_provisional(config: &Config, path: &Path) -> bool {
-    std::fs::read_to_string(path).is_ok_and(|text| text.starts_with(SIGNATURE))
-        && store::member(&config.state_dir)
-            .try_read()
-            .is_ok_and(|member| member.is_none_or(|member| !member.adopted))
+    let is_from_init = std::fs::read_to_string(path).is_ok_and(|text| text.starts_with(SIGNATURE));
+    if !is_from_init {
+        return false;
+    }
+
+    match store::member(&config.state_dir).try_read() {
+        Ok(Some(member)) => !member.adopted,
+        Ok(None) => true,
+        Err(_) => false,
+    }
 }
 
 fn parse(path: &Path, text: &str) -> Result<Settings, Message> {
@@ -68,16 +77,18 @@ fn parse(path: &Path, text: &str) -> Result<Settings, Message> {
 
 /// Reads the file of `--join`, which may be a pipe.
 pub(crate) fn secrets(path: &Path) -> Result<Settings, Message> {
-    if std::fs::metadata(path).is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o004 != 0) {
+    if std::fs::metadata(path).is_ok_and(|file| file.is_file() && file.permissions().mode() & WORLD_READABLE != 0) {
         return Err(Message::new(format!("{} is readable by all users", path.display()))
             .with_hint(format!("chmod 600 {}", path.display())));
     }
+
     // /dev/stdin cannot be opened if it is a socket, or another user's pipe.
     let text = if path == Path::new("/dev/stdin") {
         read_stdin()?
     } else {
         read_required(path)?
     };
+
     let secrets = parse(path, &text)?;
     if secrets.text("cluster").is_none() {
         return Err(
@@ -107,14 +118,12 @@ pub(crate) fn login(defaults_file: Option<&Path>) -> Result<BTreeMap<String, Str
 
 /// Returns the administrator's account on the local server. `login` is the result of [`login`].
 pub(crate) fn administrator(config: &Config, login: &BTreeMap<String, String>) -> Target {
-    let (user, password) = (login.get("user").map_or("root", String::as_str), login.get("password"));
-    Target::new(
-        own_target(config).location().clone(),
-        user,
-        password.map_or("", String::as_str),
-    )
+    let user = login.get("user").map_or("root", String::as_str);
+    let password = login.get("password").map_or("", String::as_str);
+    Target::new(own_target(config).location().clone(), user, password)
 }
 
+/// Returns the subcommand's error for a failure of the administrator's connection.
 pub(crate) fn unreachable(error: MysqlError) -> SubcommandError {
     let hint = "put an administrator's user and password under [client] in ~/.my.cnf, or use --defaults-file";
     let message = match error {
@@ -134,21 +143,10 @@ pub(super) fn name_and_host(entry: &str) -> (&str, &str) {
     entry.split_once('=').unwrap_or((entry, entry))
 }
 
-/// Fails unless the `replicas` that would get an account resolve, and the addresses in a new configuration.
-pub(super) async fn resolve(
-    replicas: &[String],
-    config: &Config,
-    server: &Server,
-    is_new: bool,
-) -> Result<(), Message> {
+/// Fails unless every ZooKeeper server and this server's own address resolve.
+pub(super) async fn resolve_config(config: &Config) -> Result<(), Message> {
     // The other ZooKeeper servers would hide a typo until one of them fails.
-    for host in config
-        .zookeeper
-        .hosts
-        .iter()
-        .filter(|_| is_new)
-        .map(ToString::to_string)
-    {
+    for host in config.zookeeper.hosts.iter().map(ToString::to_string) {
         if let Err(error) = tokio::net::lookup_host(&host).await {
             return Err(
                 Message::new(format!("cannot resolve the ZooKeeper server {host}: {error}"))
@@ -156,72 +154,92 @@ pub(super) async fn resolve(
             );
         }
     }
-    let resolves = async |host: &str| tokio::net::lookup_host((host, 0)).await.is_ok();
+
     let own = &config.mysql.advertise.host;
-    if is_new && !resolves(own).await {
+    if !resolves(own).await {
         return Err(Message::new(format!("cannot resolve {own}, this server's address"))
             .with_hint("add --set mysql.advertise=HOST:PORT"));
     }
-    let mut unknown = Vec::new();
-    for (name, host) in replicas.iter().map(|entry| name_and_host(entry)) {
-        let exists = server.accounts.iter().any(|(user, _)| *user == replication_user(name));
-        if exists || is_same_host(name, &config.name) {
+    Ok(())
+}
+
+/// Fails unless each entry of `--replicas` that would get an account has a valid name and a host that resolves.
+pub(super) async fn resolve_replicas(entries: &[String], config: &Config, server: &Server) -> Result<(), Message> {
+    let mut unresolved = Vec::new();
+    for entry in entries {
+        let (name, host) = name_and_host(entry);
+        if has_user(server, &replication_user(name)) || is_same_host(name, &config.name) {
             continue;
         }
+
         if name.is_empty() || name.parse::<IpAddr>().is_ok() {
             return Err(Message::new(format!("--replicas: '{name}' is not a member's name"))
                 .with_hint("give a host name or NAME=ADDRESS"));
         }
         if !resolves(host).await {
-            unknown.push(host);
+            unresolved.push(host);
         }
     }
-    match unknown.join(", ").as_str() {
-        "" => Ok(()),
-        hosts => Err(Message::new(format!("--replicas: cannot resolve {hosts}"))
-            .with_hint("check the spelling and DNS")
-            .with_hint("if a member's name is not a host name, give NAME=ADDRESS")),
+
+    let hosts = unresolved.join(", ");
+    if hosts.is_empty() {
+        return Ok(());
     }
+    Err(Message::new(format!("--replicas: cannot resolve {hosts}"))
+        .with_hint("check the spelling and DNS")
+        .with_hint("if a member's name is not a host name, give NAME=ADDRESS"))
+}
+
+async fn resolves(host: &str) -> bool {
+    tokio::net::lookup_host((host, 0)).await.is_ok()
+}
+
+/// Returns whether `server` has an account for `user`, with any host.
+pub(super) fn has_user(server: &Server, user: &str) -> bool {
+    server.accounts.iter().any(|(name, _)| name == user)
 }
 
 /// Fails for a filter that drops the heartbeat. Such filters usually keep the new accounts from the replicas too.
-pub(super) async fn filters(config: &Config, admin: Target) -> Result<(), Message> {
+pub(super) async fn check_filters(config: &Config, admin: Target) -> Result<(), Message> {
     let schema = &config.heartbeat.schema;
+    let reading = facts::once(&mut LazyConnection::new(admin), schema, STATEMENT_TIMEOUT).await;
     // A server without GTIDs cannot be read yet. `check` reports its filters later.
-    let Ok(Reading::Facts(facts)) = facts::once(&mut LazyConnection::new(admin), schema, STATEMENT_TIMEOUT).await
-    else {
+    let Ok(Reading::Facts(facts)) = reading else {
         return Ok(());
     };
-    let problem = heartbeat_not_logged(&facts.log_filters, schema)
-        .or_else(|| heartbeat_not_applied(facts.replication_filters(), schema));
-    problem.map_or(Ok(()), Err)
+
+    if let Some(problem) = heartbeat_not_logged(&facts.log_filters, schema) {
+        return Err(problem);
+    }
+    if let Some(problem) = heartbeat_not_applied(facts.replication_filters(), schema) {
+        return Err(problem);
+    }
+    Ok(())
 }
 
-/// Logs in to the local server with each of the `wanted` accounts that exists.
+/// Logs in to the local server with each of the `wanted` accounts that exists. Returns their states by user.
 pub(super) async fn accounts(
     config: &Config,
     server: &Server,
-    wanted: &[(String, &Secret)],
+    wanted: &[WantedAccount<'_>],
 ) -> Result<BTreeMap<String, Account>, MysqlError> {
     let mut accounts = BTreeMap::new();
-    for (user, password) in wanted
-        .iter()
-        .filter(|(user, _)| server.accounts.iter().any(|(name, _)| name == user))
-    {
+    for WantedAccount { user, password, .. } in wanted {
+        if !has_user(server, user) {
+            continue;
+        }
+
+        let requires_tls = !server.plaintext_users.contains(user);
+        let agent_account_works = accounts.get(&config.mysql.user) == Some(&Account::Ready);
         let target = account(config, own_target(config).location().clone(), user, password);
-        // `grants.sql` gives both kinds of account this privilege, at the end.
         let state = match grants::of_session(&mut LazyConnection::new(target), STATEMENT_TIMEOUT).await {
+            // `grants.sql` gives both kinds of account this privilege, at the end.
             Ok(grants) if grants.has("REPLICATION SLAVE") => Account::Ready,
             Ok(_) => Account::Incomplete,
             // The socket has no TLS. `init` adds the requirement last, and only once the agent's account works.
-            Err(MysqlError::AccessDenied { .. })
-                if !server.plaintext_users.contains(user)
-                    && accounts.get(&config.mysql.user) == Some(&Account::Ready) =>
-            {
-                Account::Ready
-            }
+            Err(MysqlError::AccessDenied { .. }) if requires_tls && agent_account_works => Account::Ready,
             Err(MysqlError::AccessDenied { .. }) => Account::Foreign,
-            // A limit or `offline_mode`, which `repair` and `check` deal with.
+            // The cause is a resource limit or `offline_mode`, which `repair` and `check` deal with.
             Err(error) if !error.is_connection_broken() => Account::Ready,
             Err(error) => return Err(error),
         };
@@ -232,52 +250,65 @@ pub(super) async fn accounts(
 
 /// Tests the agent's account on the primary and on the clone's donor, and this host's replication account on the
 /// primary. `ca` is the cluster's CA, which may not be on disk yet.
-pub(super) async fn logins(
+pub(super) async fn check_logins(
     config: &Config,
     primary: &AgentRecord,
     donor: Option<&AgentRecord>,
     ca: Option<&str>,
 ) -> Result<(), Message> {
-    let ca = ca
-        .map(in_memory)
-        .transpose()
-        .map_err(|error| format!("cannot load the CA: {error}"))?;
-    let try_login = async |peer: &AgentRecord, user: &str, password: &Secret, hints: &[String]| {
-        let name = &peer.name;
-        let target = peer_target(config, peer, user, password, ca.as_ref())?;
-        target
-            .try_replica_login(None, STATEMENT_TIMEOUT)
-            .await
-            .map_err(|error| match error {
-                MysqlError::AccessDenied { .. } => {
-                    let denied = Message::new(format!("{name} denies access to the account {user}"));
-                    hints.iter().fold(denied, Message::with_hint)
-                }
-                error => error
-                    .message()
-                    .map_text(|why| format!("cannot reach {name} at {why}"))
-                    .with_hint(format!("check the firewall, and mysql.advertise on {name}")),
-            })
-    };
+    let ca = load_ca(ca)?;
+
     for peer in std::iter::once(primary).chain(donor) {
+        let target = peer_target(config, peer, &config.mysql.user, &config.mysql.password, ca.as_ref())?;
         let hint = format!(
             "use the current secrets file; its mysql.password must be that in {}'s agent.yaml",
             peer.name
         );
-        try_login(peer, config.mysql.user.as_str(), &config.mysql.password, &[hint]).await?;
+        check_login(&peer.name, &target, &[hint]).await?;
     }
-    let (name, replication) = (&primary.name, &config.mysql.replication);
+
+    let name = &primary.name;
+    let replication = &config.mysql.replication;
+    let target = peer_target(config, primary, &replication.user, &replication.password, ca.as_ref())?;
     let hints = [
         format!("run 'mysql-ha-agent init --replicas {}' on {name}", config.name),
         format!("if you have, copy mysql.replication.password from {name}'s agent.yaml into the secrets file"),
     ];
-    try_login(primary, replication.user.as_str(), &replication.password, &hints).await
+    check_login(name, &target, &hints).await
 }
 
+/// Logs in to `target` on the member `name`, as a replica would.
+async fn check_login(name: &str, target: &Target, hints_if_denied: &[String]) -> Result<(), Message> {
+    match target.clone().try_replica_login(None, STATEMENT_TIMEOUT).await {
+        Ok(()) => Ok(()),
+        Err(MysqlError::AccessDenied { .. }) => {
+            let user = target.user();
+            let denied = Message::new(format!("{name} denies access to the account {user}"));
+            Err(hints_if_denied.iter().fold(denied, Message::with_hint))
+        }
+        Err(error) => Err(error
+            .message()
+            .map_text(|why| format!("cannot reach {name} at {why}"))
+            .with_hint(format!("check the firewall, and mysql.advertise on {name}"))),
+    }
+}
+
+/// Puts the CA's certificate, if there is one, into a file in memory.
+fn load_ca(certificate: Option<&str>) -> Result<Option<std::fs::File>, Message> {
+    let file = certificate.map(in_memory).transpose();
+    file.map_err(|error| Message::new(format!("cannot load the CA: {error}")))
+}
+
+/// Returns a file that contains `text` and exists only in memory.
 pub(crate) fn in_memory(text: &str) -> std::io::Result<std::fs::File> {
     let mut file = std::fs::File::from(memfd_create("ca", MemfdFlags::CLOEXEC)?);
     file.write_all(text.as_bytes())?;
     Ok(file)
+}
+
+/// Returns a path under which this process can read `file` for as long as it stays open.
+pub(crate) fn path_of(file: &std::fs::File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
 /// Returns an account on another member. `ca` stands in for `mysql.tls.ca_file`, which may not be written yet.
@@ -290,33 +321,27 @@ fn peer_target(
 ) -> Result<Target, Message> {
     let location = Location::tcp(&peer.address)?;
     let target = account(config, location, user, password);
-    let Some(file) = ca else { return Ok(target) };
-    Ok(target.with_tls(Files::new(
-        "mysql.tls",
-        format!("/proc/self/fd/{}", file.as_raw_fd()).into(),
-        None,
-    )))
+
+    match ca {
+        Some(file) => Ok(target.with_tls(Files::new("mysql.tls", path_of(file), None))),
+        None => Ok(target),
+    }
 }
 
-/// Asks the gate whether the local server, which `admin` logs in to, may become a clone of `donor`.
-pub(super) async fn clone(
+/// Checks that the local server, which `admin` logs in to, may be replaced by a clone of `donor`.
+pub(super) async fn check_clone(
     input: &Input<'_>,
     admin: &Target,
     donor: &AgentRecord,
     ca: Option<&str>,
 ) -> Result<Cleared, Message> {
-    let Input {
-        config, cluster, args, ..
-    } = input;
+    let Input { config, cluster, .. } = input;
     let mut plan = gate::plan(cluster, findings::topology(cluster)?, &config.name, &Donor::of(donor));
-    plan.allow_data_loss = args.allow_data_loss;
-    // It may only have a member's name.
+    plan.allow_data_loss = input.args.allow_data_loss;
+    // This server is not a member, even if it has a member's name.
     plan.recipient = Recipient::Unmanaged;
 
-    let ca = ca
-        .map(in_memory)
-        .transpose()
-        .map_err(|error| format!("cannot load the CA: {error}"))?;
+    let ca = load_ca(ca)?;
     let donor = peer_target(config, donor, &config.mysql.user, &config.mysql.password, ca.as_ref())?;
     clone_checks::check(&plan, admin, &donor, &config.heartbeat.schema)
         .await
@@ -338,29 +363,38 @@ pub(super) async fn unit_of(pid: i32) -> Option<String> {
         .lines()
         .filter_map(|line| line.rsplit('/').next())
         .find(|name| name.ends_with(".service"))?;
-    (Systemctl::default().property(unit, "MainPID").await? == pid.to_string()).then(|| unit.to_owned())
+
+    let main_pid = Systemctl::default().property(unit, "MainPID").await?;
+    if main_pid != pid.to_string() {
+        return None;
+    }
+    Some(unit.to_owned())
 }
 
 /// Reads the state of mysqld's `unit`, and of the units for the configuration at `path`.
 pub(super) async fn systemd(unit: String, path: &Path) -> Systemd {
-    let has = async |unit: &str, name: &str, value: &str| {
-        Systemctl::default()
-            .property(unit, name)
-            .await
-            .is_some_and(|found| found == value)
-    };
     let units = layout::units(path);
-    let (mut installed, mut started) = (true, true);
-    let mut needs_reload = has(&unit, "NeedDaemonReload", "yes").await;
-    for own in units.iter().flatten() {
-        installed &= has(own, "LoadState", "loaded").await;
-        started &= has(own, "UnitFileState", "enabled").await && has(own, "ActiveState", "active").await;
-        needs_reload |= has(own, "NeedDaemonReload", "yes").await;
+    let mut installed = true;
+    let mut started = true;
+    let mut needs_reload = property_is(&unit, "NeedDaemonReload", "yes").await;
+
+    for our_unit in units.iter().flat_map(Units::all) {
+        installed &= property_is(our_unit, "LoadState", "loaded").await;
+        let is_enabled = property_is(our_unit, "UnitFileState", "enabled").await;
+        started &= is_enabled && property_is(our_unit, "ActiveState", "active").await;
+        needs_reload |= property_is(our_unit, "NeedDaemonReload", "yes").await;
     }
+
     Systemd {
         unit,
         needs_reload,
-        units: units.filter(|_| installed),
+        units: if installed { units } else { None },
         started,
     }
+}
+
+/// Returns whether systemd reports the `expected` value for a property of `unit`.
+async fn property_is(unit: &str, name: &str, expected: &str) -> bool {
+    let value = Systemctl::default().property(unit, name).await;
+    value.is_some_and(|value| value == expected)
 }

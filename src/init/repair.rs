@@ -17,10 +17,11 @@ use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOU
 use crate::mysql::sessions::unlogged::{DISABLE_LOGGING, ENABLE_LOGGING};
 use crate::operations::session::Tree;
 use mysql_ha_core::model::message::Message;
-use mysql_ha_core::model::records::AgentRecord;
+use mysql_ha_core::model::records::{AgentRecord, Topology};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
-/// A denied login hides missing privileges, and the agent's fence may interrupt a pass on a replica.
+/// How often to apply repairs. Once is not enough: a denied login hides missing privileges, and the agent's fence may
+/// interrupt a pass on a replica.
 const PASSES: usize = 4;
 /// How long the replicas get to reconnect, and to apply the repair.
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(20);
@@ -29,6 +30,7 @@ const BLOCKED: u16 = 3955;
 const NO_LIMITS: &str = "WITH MAX_QUERIES_PER_HOUR 0 MAX_UPDATES_PER_HOUR 0 MAX_CONNECTIONS_PER_HOUR 0 \
      MAX_USER_CONNECTIONS 0 PASSWORD EXPIRE NEVER";
 
+/// The result of a login, in ascending order of how much the account needs a repair.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Login {
     NoAnswer,
@@ -45,6 +47,15 @@ pub(super) struct Repair {
     logins: BTreeMap<String, Login>,
 }
 
+impl Repair {
+    /// Returns the members on which the account is broken, and the result of the login there.
+    fn failed_logins(&self) -> impl Iterator<Item = (&str, Login)> {
+        let logins = self.logins.iter().map(|(name, login)| (name.as_str(), *login));
+        logins.filter(|(_, login)| matches!(login, Login::LacksPrivileges | Login::Denied))
+    }
+}
+
+/// Finds and repairs the broken accounts of the agent and of replication.
 pub(crate) struct Repairer<'a> {
     pub config: &'a Config,
     /// The administrator's account on the local server.
@@ -57,87 +68,67 @@ impl Repairer<'_> {
     /// # Errors
     /// A repair could lock out another host.
     pub(super) async fn find(&self, cluster: &ClusterSnapshot) -> Result<Vec<Repair>, Message> {
-        let (config, mysql) = (self.config, &self.config.mysql);
-        let password = mysql.replication.password.reveal();
-        let mut users = BTreeSet::from([&mysql.replication.user]);
-        let has_password =
-            |agent: &&AgentRecord| fingerprint::agent_uses(config, agent, &agent.replication_user, password);
-        users.extend(
-            agents(cluster)
-                .filter(has_password)
-                .map(|agent| &agent.replication_user),
-        );
-        let users = users
-            .into_iter()
-            .map(|user| (user, password))
-            .chain([(&mysql.user, mysql.password.reveal())]);
-        let mut repairs = Vec::new();
-        for (user, password) in users {
-            repairs.extend(self.examine(cluster, user, password).await?);
+        let config = self.config;
+        let mysql = &config.mysql;
+        let replication_password = mysql.replication.password.reveal();
+
+        let mut replication_users = BTreeSet::from([&mysql.replication.user]);
+        for agent in member_agents(cluster) {
+            if fingerprint::agent_uses(config, agent, &agent.replication_user, replication_password) {
+                replication_users.insert(&agent.replication_user);
+            }
         }
+
+        let mut repairs = Vec::new();
+        for user in replication_users {
+            repairs.extend(self.examine(cluster, user, replication_password).await?);
+        }
+        repairs.extend(self.examine(cluster, &mysql.user, mysql.password.reveal()).await?);
         Ok(repairs)
     }
 
+    /// Returns the repair that `user` needs, or `None` if the account works or this host cannot judge it.
     async fn examine(&self, cluster: &ClusterSnapshot, user: &str, password: &str) -> Result<Option<Repair>, Message> {
-        let (config, me) = (self.config, &self.config.name);
         let Some(topology) = cluster.topology.record() else {
             return Ok(None);
         };
-        let sql = format!(
-            "SELECT Host, ssl_type, plugin, Host = '%' OR Host IN (SELECT Host FROM mysql.user WHERE User = {}) \
-             AS covers_us FROM mysql.user WHERE User = {}",
-            literal(&config.mysql.replication.user),
-            literal(user)
-        );
-        let accounts = LazyConnection::new(self.admin.clone())
-            .rows(&sql, STATEMENT_TIMEOUT)
-            .await?;
-        let (is_agent, is_primary) = (user == config.mysql.user, topology.primary.as_ref() == Some(me));
-        let owners = agents(cluster)
-            .filter(|it| it.replication_user == user)
-            .map(|it| &it.name);
-        let owners = owners.chain((user == config.mysql.replication.user).then_some(me));
-        let locks: Vec<_> = owners
-            .filter_map(|name| topology.durability.evicted.get(name))
-            .flatten()
-            .collect();
-        // A login from here says nothing about an account for another subnet, or for mysqld's client certificate.
-        let is_open = |row: &Row| {
-            row.is_on("covers_us") && row.text_or_empty("Host").contains(['%', '/']) && !needs_certificate(row)
-        };
+        let me = &self.config.name;
+        let is_primary = topology.primary.as_ref() == Some(me);
+        let accounts = self.read_accounts(user).await?;
+        let locked_on = self.eviction_locks(cluster, topology, user);
+
         // A replica may still receive the CREATE USER, and would stop at it.
-        let may_create = !locks.contains(&me) && (is_primary || topology.primary.is_none());
-        if !(is_agent || accounts.iter().any(is_open) || (accounts.is_empty() && may_create)) {
+        let may_create = !locked_on.contains(me) && (is_primary || topology.primary.is_none());
+        let is_testable = self.is_agent(user) || accounts.iter().any(admits_this_host);
+        let may_repair = is_testable || (accounts.is_empty() && may_create);
+        if !may_repair {
             return Ok(None);
         }
-        let mut logins = BTreeMap::new();
-        for (name, member) in topology.members.iter().filter(|(name, _)| !locks.contains(name)) {
-            let target = own_target(config).account_at(&member.address, user, password);
-            let mut login = self.log_in(target?).await;
-            if is_agent && name == me {
-                login = login.max(self.log_in(own_target(config)).await);
-            }
-            logins.insert(name.clone(), login);
-        }
+
+        let logins = self.log_in_to_members(topology, &locked_on, user, password).await?;
         // The primary's repair also reaches its replicas.
-        let worst = logins
-            .iter()
-            .filter(|(name, _)| is_primary || *name == me)
-            .map(|(_, login)| *login)
-            .max();
+        let worst = if is_primary {
+            logins.values().max()
+        } else {
+            logins.get(me)
+        };
+
         let statements = match worst {
             Some(Login::Denied) => {
-                let primary = topology.primary.as_ref().filter(|_| !is_primary);
-                if primary.and_then(|name| logins.get(name)) != Some(&Login::Works) {
-                    self.is_shared(cluster, user, password, &logins)?;
+                let login_on_primary = topology.primary.as_ref().and_then(|primary| logins.get(primary));
+                let primary_confirms_password = !is_primary && login_on_primary == Some(&Login::Works);
+                if !primary_confirms_password {
+                    self.check_password_is_shared(cluster, user, password, &logins)?;
                 }
-                self.reset(cluster, user, password, &accounts, locks.is_empty())
+
+                let may_unlock = locked_on.is_empty();
+                self.reset_statements(cluster, user, password, &accounts, may_unlock)
             }
             Some(Login::LacksPrivileges) => accounts
                 .iter()
-                .flat_map(|row| self.grants(user, password, &row.text_or_empty("Host")))
+                .flat_map(|account| self.grants(user, password, &account.text_or_empty("Host")))
                 .collect(),
-            _ => return Ok(None),
+            Some(Login::Works | Login::NoAnswer) | None => return Ok(None),
         };
         Ok(Some(Repair {
             user: user.to_owned(),
@@ -146,108 +137,191 @@ impl Repairer<'_> {
         }))
     }
 
-    async fn log_in(&self, target: Target) -> Login {
-        let is_agent = target.user() == self.config.mysql.user;
-        let read = async |target| grants::of_session(&mut LazyConnection::new(target), STATEMENT_TIMEOUT).await;
-        let mut result = read(target.clone()).await;
-        // A channel may use TLS although the agent does not.
-        if result.is_err() && !is_agent && self.config.mysql.replication.tls != Some(false) {
-            result = read(target.encrypted()).await.or(result);
+    fn is_agent(&self, user: &str) -> bool {
+        user == self.config.mysql.user
+    }
+
+    /// Returns the rows of `user` in the local `mysql.user`. The column `covers_us` says whether the account's host is
+    /// `%`, or is one for which our own replication user has an account.
+    async fn read_accounts(&self, user: &str) -> Result<Vec<Row>, MysqlError> {
+        let sql = format!(
+            "SELECT Host, ssl_type, plugin, Host = '%' OR Host IN (SELECT Host FROM mysql.user WHERE User = {}) \
+             AS covers_us FROM mysql.user WHERE User = {}",
+            literal(&self.config.mysql.replication.user),
+            literal(user)
+        );
+        LazyConnection::new(self.admin.clone())
+            .rows(&sql, STATEMENT_TIMEOUT)
+            .await
+    }
+
+    /// Returns the members that lock `user` on purpose, because a member that replicates as `user` was evicted.
+    fn eviction_locks(&self, cluster: &ClusterSnapshot, topology: &Topology, user: &str) -> BTreeSet<String> {
+        let mut owners: Vec<&String> = member_agents(cluster)
+            .filter(|agent| agent.replication_user == user)
+            .map(|agent| &agent.name)
+            .collect();
+        if user == self.config.mysql.replication.user {
+            owners.push(&self.config.name);
         }
-        match result {
-            Ok(grants) if is_agent && privileges::missing(&grants, &self.config.heartbeat.schema).1.is_empty() => {
-                Login::Works
+
+        owners
+            .into_iter()
+            .filter_map(|owner| topology.durability.evicted.get(owner))
+            .flatten()
+            .cloned()
+            .collect()
+    }
+
+    /// Logs in to every member except those in `locked_on`. Returns the results by member.
+    async fn log_in_to_members(
+        &self,
+        topology: &Topology,
+        locked_on: &BTreeSet<String>,
+        user: &str,
+        password: &str,
+    ) -> Result<BTreeMap<String, Login>, Message> {
+        let mut logins = BTreeMap::new();
+        for (name, member) in &topology.members {
+            if locked_on.contains(name) {
+                continue;
             }
-            Ok(grants) if !is_agent && grants.has("REPLICATION SLAVE") => Login::Works,
-            Ok(_) => Login::LacksPrivileges,
+
+            let target = own_target(self.config).account_at(&member.address, user, password)?;
+            let mut login = self.log_in(target).await;
+            // The agent's local connection must work too. The worse result counts.
+            if self.is_agent(user) && *name == self.config.name {
+                login = login.max(self.log_in(own_target(self.config)).await);
+            }
+            logins.insert(name.clone(), login);
+        }
+        Ok(logins)
+    }
+
+    /// Logs in to `target`, and checks the session's privileges.
+    async fn log_in(&self, target: Target) -> Login {
+        let is_agent = self.is_agent(target.user());
+        let read_grants = async |target| grants::of_session(&mut LazyConnection::new(target), STATEMENT_TIMEOUT).await;
+
+        let mut result = read_grants(target.clone()).await;
+        // A replication channel may use TLS although the agent does not.
+        let may_need_tls = !is_agent && self.config.mysql.replication.tls != Some(false);
+        if result.is_err() && may_need_tls {
+            result = read_grants(target.encrypted()).await.or(result);
+        }
+
+        match result {
+            Ok(grants) => {
+                let has_privileges = if is_agent {
+                    let (_, missing) = privileges::missing(&grants, &self.config.heartbeat.schema);
+                    missing.is_empty()
+                } else {
+                    grants.has("REPLICATION SLAVE")
+                };
+                if has_privileges {
+                    Login::Works
+                } else {
+                    Login::LacksPrivileges
+                }
+            }
             Err(error) if is_agent && error.code() == Some(code::OFFLINE_MODE) => Login::LacksPrivileges,
             Err(MysqlError::AccessDenied { .. } | MysqlError::Server { code: BLOCKED, .. }) => Login::Denied,
-            // The account's own limit, and not the server's.
+            // The account has reached its own limit, and not the server's.
             Err(MysqlError::TooManyConnections { message, .. }) if message.contains("'max_") => Login::Denied,
             Err(_) => Login::NoAnswer,
         }
     }
 
-    /// Proves that the account is wrong, and not this host's file.
-    fn is_shared(
+    /// Checks that the other hosts use `password` too. A denied login then means that the account is wrong, and not
+    /// this host's `agent.yaml`.
+    fn check_password_is_shared(
         &self,
         cluster: &ClusterSnapshot,
         user: &str,
         password: &str,
         logins: &BTreeMap<String, Login>,
     ) -> Result<(), Message> {
-        let (config, me) = (self.config, &self.config.name);
-        let key = if user == config.mysql.user {
+        let config = self.config;
+        let key = if self.is_agent(user) {
             "mysql.password"
         } else {
             "mysql.replication.password"
         };
-        let mut users = agents(cluster).filter(|agent| fingerprint::has_user(config, agent, user));
-        let is_alone = agents(cluster).all(|agent| agent.name == *me);
-        let is_silent = |(name, login): &(&String, &Login)| {
-            is_alone && *name != me && [Login::Denied, Login::NoAnswer].contains(login)
-        };
-        match (
-            users.find(|it| fingerprint::needs_another(config, it, user, password)),
-            logins.iter().find(is_silent),
-        ) {
-            (Some(AgentRecord { name, .. }), _) => Err(Message::new(format!(
-                "MySQL denies {user} with this host's {key}, and the agent or guard on {name} has another"
-            ))
-            .with_hint("correct the agent.yaml that is wrong, restart that host's agent and guard, and try again")),
-            (None, Some((name, _))) => Err(Message::new(format!(
-                "MySQL denies {user} with this host's {key}, and no other agent confirms that login"
-            ))
-            .with_hint(format!(
-                "start the agent on {name} and repeat the command, or set the password with ALTER USER if that \
-                 host is gone"
-            ))),
-            (None, None) => Ok(()),
+
+        for agent in member_agents(cluster) {
+            if fingerprint::has_user(config, agent, user) && fingerprint::needs_another(config, agent, user, password) {
+                let name = &agent.name;
+                return Err(Message::new(format!(
+                    "MySQL denies {user} with this host's {key}, and the agent or guard on {name} has another"
+                ))
+                .with_hint(
+                    "correct the agent.yaml that is wrong, restart that host's agent and guard, and try again",
+                ));
+            }
         }
+        if member_agents(cluster).any(|agent| agent.name != config.name) {
+            return Ok(());
+        }
+
+        // No other agent is running, so every other server must accept the password.
+        for (name, login) in logins {
+            if *name != config.name && matches!(login, Login::Denied | Login::NoAnswer) {
+                return Err(Message::new(format!(
+                    "MySQL denies {user} with this host's {key}, and no other agent confirms that login"
+                ))
+                .with_hint(format!(
+                    "start the agent on {name} and repeat the command, or set the password with ALTER USER if that \
+                     host is gone"
+                )));
+            }
+        }
+        Ok(())
     }
 
-    /// Returns the statements that let `user` log in. Any replica can apply them, whatever accounts it has.
-    fn reset(&self, cluster: &ClusterSnapshot, user: &str, password: &str, all: &[Row], unlocks: bool) -> Vec<String> {
-        let (mysql, is_agent) = (&self.config.mysql, user == self.config.mysql.user);
-        let with_tls = agents(cluster).filter(|agent| agent.fingerprints.contains(TLS)).count();
-        let has_tls = mysql.tls().is_some() && with_tls == cluster.agents.len();
-        let mut hosts: BTreeMap<_, _> = all.iter().map(|row| (row.text_or_empty("Host"), Some(row))).collect();
+    /// Returns the statements that let `user` log in. Any replica can apply them, whatever accounts it has. `accounts`
+    /// are the user's rows in the local `mysql.user`.
+    fn reset_statements(
+        &self,
+        cluster: &ClusterSnapshot,
+        user: &str,
+        password: &str,
+        accounts: &[Row],
+        may_unlock: bool,
+    ) -> Vec<String> {
+        // The hosts for which the user needs an account, each with the existing account if there is one.
+        let mut hosts: BTreeMap<String, Option<&Row>> = accounts
+            .iter()
+            .map(|account| (account.text_or_empty("Host"), Some(account)))
+            .collect();
         if hosts.keys().all(|host| host == "localhost") {
             hosts.insert("%".to_owned(), None);
         }
-        if is_agent && has_tls {
-            hosts.entry("localhost".to_owned()).or_default();
+        if self.is_agent(user) && self.all_agents_use_tls(cluster) {
+            hosts.entry("localhost".to_owned()).or_insert(None);
         }
+
+        // A new account stays locked until it has its privileges, because an open session would not gain them.
+        let lock = if may_unlock { "ACCOUNT LOCK" } else { "" };
+        let unlock = if may_unlock { "ACCOUNT UNLOCK" } else { "" };
+
         let mut statements = Vec::new();
-        for (host, row) in hosts {
-            let plugin = row
-                .and_then(|row| row.text("plugin"))
-                .filter(|plugin| plugin == "mysql_native_password");
-            let plugin = plugin.as_deref().unwrap_or("caching_sha2_password");
+        for (host, existing) in hosts {
+            let plugin = match existing.and_then(|account| account.text("plugin")).as_deref() {
+                Some("mysql_native_password") => "mysql_native_password",
+                _ => "caching_sha2_password",
+            };
             let login = format!(
                 "{}@{} IDENTIFIED WITH {plugin} BY {}",
                 literal(user),
                 literal(&host),
                 literal(password)
             );
-            let is_plain = if is_agent {
-                mysql.tls().is_none()
-            } else {
-                mysql.replication.tls == Some(false)
-            };
-            let require = match host == "localhost" || (is_plain && with_tls == 0) {
-                true => "REQUIRE NONE",
-                false if has_tls && !row.is_some_and(needs_certificate) => "REQUIRE SSL",
-                false => "",
-            };
-            // Locked until it has its privileges, because an open session would not gain them.
-            let (lock, unlock) = if unlocks {
-                ("ACCOUNT LOCK", "ACCOUNT UNLOCK")
-            } else {
-                ("", "")
-            };
+            let require = self.require_clause(cluster, user, &host, existing);
+
             statements.push(format!("CREATE USER IF NOT EXISTS {login} {ALLOW_REUSE} {lock}"));
-            statements.extend(self.grants(user, password, &host).into_iter().filter(|_| row.is_none()));
+            if existing.is_none() {
+                statements.extend(self.grants(user, password, &host));
+            }
             statements.push(format!(
                 "ALTER USER {login} {require} {NO_LIMITS} {ALLOW_REUSE} {unlock}"
             ));
@@ -255,41 +329,62 @@ impl Repairer<'_> {
         statements
     }
 
-    fn grants(&self, user: &str, password: &str, host: &str) -> Vec<String> {
-        let statements = match user == self.config.mysql.user {
-            true => provision::agent_account(user, password, &self.config.heartbeat.schema),
-            false => provision::replication_account(user, password),
+    /// Returns the `REQUIRE` clause for `user@host`. An empty one keeps the account's current TLS requirement.
+    fn require_clause(
+        &self,
+        cluster: &ClusterSnapshot,
+        user: &str,
+        host: &str,
+        existing: Option<&Row>,
+    ) -> &'static str {
+        let mysql = &self.config.mysql;
+        let connects_without_tls = if self.is_agent(user) {
+            mysql.tls().is_none()
+        } else {
+            mysql.replication.tls == Some(false)
         };
-        statements
-            .iter()
-            .map(|sql| sql.replace("@'%'", &format!("@{}", literal(host))))
-            .collect()
+        let nobody_uses_tls = connects_without_tls && count_agents_with_tls(cluster) == 0;
+
+        if host == "localhost" || nobody_uses_tls {
+            "REQUIRE NONE"
+        } else if self.all_agents_use_tls(cluster) && !existing.is_some_and(needs_certificate) {
+            "REQUIRE SSL"
+        } else {
+            ""
+        }
     }
 
-    /// Repairs until every login works. The error may quote a password.
+    fn all_agents_use_tls(&self, cluster: &ClusterSnapshot) -> bool {
+        self.config.mysql.tls().is_some() && count_agents_with_tls(cluster) == cluster.agents.len()
+    }
+
+    /// Returns the statements that set up `user@host` with its privileges.
+    fn grants(&self, user: &str, password: &str, host: &str) -> Vec<String> {
+        let statements = if self.is_agent(user) {
+            provision::agent_account(user, password, &self.config.heartbeat.schema)
+        } else {
+            provision::replication_account(user, password)
+        };
+
+        let at_host = format!("@{}", literal(host));
+        statements.iter().map(|sql| sql.replace("@'%'", &at_host)).collect()
+    }
+
+    /// Repairs until every login works. Gives up after `PASSES` attempts or a timeout. The error may quote a password.
     pub(crate) async fn run(&self, tree: &Tree) -> Result<(), Message> {
-        let mut result = Ok(());
-        for pass in 0..=PASSES {
+        let mut last_error = None;
+        for passes_done in 0..=PASSES {
             let cluster = tree.now();
             let repairs = self.find(&cluster).await?;
-            let Some(Repair { user, logins, .. }) = repairs.last() else {
+            let Some(remaining) = repairs.last() else {
                 break;
             };
-            if pass == PASSES || matches!(result, Err(MysqlError::Timeout { .. })) {
-                let hosts = logins
-                    .iter()
-                    .filter(|(_, login)| **login > Login::Works)
-                    .map(|(name, _)| name.as_str());
-                let hosts = Vec::from_iter(hosts).join(", ");
-                let broken = match result {
-                    Ok(()) => Message::new(format!("{user} is still broken")),
-                    Err(error) => error
-                        .message()
-                        .map_text(|why| format!("{user} is still broken ({why})")),
-                };
-                return Err(broken.with_hint(format!("run 'mysql-ha-agent init' on {hosts}")));
+
+            let has_timed_out = matches!(last_error, Some(MysqlError::Timeout { .. }));
+            if passes_done == PASSES || has_timed_out {
+                return Err(still_broken(remaining, last_error));
             }
-            result = self.apply(&cluster, &repairs).await;
+            last_error = self.apply(&cluster, &repairs).await.err();
         }
         Ok(())
     }
@@ -309,74 +404,82 @@ impl Repairer<'_> {
         masked
     }
 
+    /// Applies `repairs` to the local server, and waits for their effect. A writable primary also replicates them.
     async fn apply(&self, cluster: &ClusterSnapshot, repairs: &[Repair]) -> Result<(), MysqlError> {
         let Some(topology) = cluster.topology.record() else {
             return Ok(());
         };
+
         let mut admin = Connection::open_waiting(&self.admin, STATEMENT_TIMEOUT, LOCK_WAIT).await?;
-        let state = admin
-            .row(
-                "SELECT @@read_only AS is_on, @@super_read_only AS is_super",
-                STATEMENT_TIMEOUT,
-            )
-            .await?;
-        let replicates = !state.is_on("is_on") && topology.primary.as_ref() == Some(&self.config.name);
-        let mut run = async |first: &[&str], repairs: &[Repair]| {
-            let statements = repairs.iter().flat_map(|repair| &repair.statements).map(String::as_str);
-            for sql in first.iter().copied().chain(statements) {
-                admin.run(sql, REPLICA_TIMEOUT).await?;
-            }
-            Ok::<(), MysqlError>(())
-        };
-        // Unlogged first. A logged account statement would block the logins of the replicas that must acknowledge it.
-        let lift = if state.is_on("is_super") {
+        let sql = "SELECT @@read_only AS is_on, @@super_read_only AS is_super";
+        let read_only = admin.row(sql, STATEMENT_TIMEOUT).await?;
+        let is_super_read_only = read_only.is_on("is_super");
+        let is_writable_primary = !read_only.is_on("is_on") && topology.primary.as_ref() == Some(&self.config.name);
+
+        // Repair without logging first. A logged account statement would block the logins of the replicas that must
+        // acknowledge it.
+        let allow_writes = if is_super_read_only {
             "SET GLOBAL super_read_only=OFF"
         } else {
             "DO 0"
         };
-        let result = run(&[DISABLE_LOGGING, lift], repairs).await;
-        if state.is_on("is_super") {
-            run(&["SET GLOBAL super_read_only=ON"], &[]).await?;
+        let result = run_repairs(&mut admin, &[DISABLE_LOGGING, allow_writes], repairs).await;
+        if is_super_read_only {
+            admin.run("SET GLOBAL super_read_only=ON", REPLICA_TIMEOUT).await?;
         }
         result?;
-        if replicates {
-            // Changes nothing, but is logged, and so proves that commits are acknowledged.
-            let marker = format!(
-                "DROP TABLE IF EXISTS {}.never_created",
-                identifier(&self.config.heartbeat.schema)
-            );
-            run(&[ENABLE_LOGGING, &marker], repairs).await?;
+
+        if is_writable_primary {
+            // The marker changes nothing, but is logged, and so proves that commits are acknowledged.
+            let schema = identifier(&self.config.heartbeat.schema);
+            let marker = format!("DROP TABLE IF EXISTS {schema}.never_created");
+            run_repairs(&mut admin, &[ENABLE_LOGGING, &marker], repairs).await?;
         }
+
+        self.await_effect(topology, repairs, is_writable_primary).await
+    }
+
+    /// Waits until each failed login has another result: on this member and, if the repairs `are_replicated`, on the
+    /// others. Then ends the agent's sessions that lacked privileges, even after a timeout.
+    async fn await_effect(
+        &self,
+        topology: &Topology,
+        repairs: &[Repair],
+        are_replicated: bool,
+    ) -> Result<(), MysqlError> {
+        let mysql = &self.config.mysql;
         let deadline = tokio::time::Instant::now() + REPLICA_TIMEOUT;
+
         let mut result = Ok(());
-        for Repair { user, logins, .. } in repairs {
-            let (mysql, is_agent) = (&self.config.mysql, *user == self.config.mysql.user);
+        for repair in repairs {
+            let is_agent = self.is_agent(&repair.user);
             let password = if is_agent {
-                &mysql.password
+                mysql.password.reveal()
             } else {
-                &mysql.replication.password
-            }
-            .reveal();
-            let is_reached = |name: &String| replicates || *name == self.config.name;
-            for (name, before) in logins
-                .iter()
-                .filter(|(name, login)| **login > Login::Works && is_reached(name))
-            {
+                mysql.replication.password.reveal()
+            };
+
+            for (name, before) in repair.failed_logins() {
+                if !are_replicated && name != self.config.name {
+                    continue;
+                }
                 let address = &topology.members[name].address;
-                let Ok(target) = own_target(self.config).account_at(address, user, password) else {
+                let Ok(target) = own_target(self.config).account_at(address, &repair.user, password) else {
                     continue;
                 };
-                while result.is_ok() && self.log_in(target.clone()).await == *before {
+
+                while result.is_ok() && self.log_in(target.clone()).await == before {
                     tokio::time::sleep(POLL).await;
                     if tokio::time::Instant::now() > deadline {
                         result = Err(MysqlError::Timeout {
-                            at: name.clone(),
+                            at: name.to_owned(),
                             after: REPLICA_TIMEOUT,
                         });
                     }
                 }
-                if is_agent && *before == Login::LacksPrivileges {
-                    reconnect(target).await;
+
+                if is_agent && before == Login::LacksPrivileges {
+                    kill_other_sessions(target).await;
                 }
             }
         }
@@ -384,40 +487,67 @@ impl Repairer<'_> {
     }
 }
 
-/// Ends the other sessions of this user, which keep the roles and privileges of their login.
-pub(super) async fn reconnect(target: Target) {
+/// Runs `preamble`, and then the statements of `repairs`. Stops at the first error.
+async fn run_repairs(admin: &mut Connection, preamble: &[&str], repairs: &[Repair]) -> Result<(), MysqlError> {
+    for sql in preamble {
+        admin.run(sql, REPLICA_TIMEOUT).await?;
+    }
+    for sql in repairs.iter().flat_map(|repair| &repair.statements) {
+        admin.run(sql, REPLICA_TIMEOUT).await?;
+    }
+    Ok(())
+}
+
+/// Returns the error for a repair that has not helped. `cause` is the error of the last attempt, if it had one.
+fn still_broken(repair: &Repair, cause: Option<MysqlError>) -> Message {
+    let user = &repair.user;
+    let message = match cause {
+        Some(error) => error
+            .message()
+            .map_text(|why| format!("{user} is still broken ({why})")),
+        None => Message::new(format!("{user} is still broken")),
+    };
+
+    let hosts = Vec::from_iter(repair.failed_logins().map(|(name, _)| name)).join(", ");
+    message.with_hint(format!("run 'mysql-ha-agent init' on {hosts}"))
+}
+
+/// Ends the other sessions of the user of `target`, because they keep the roles and privileges that they had when they
+/// logged in. Ignores errors.
+pub(super) async fn kill_other_sessions(target: Target) {
     let sql = format!(
         "SELECT ID FROM information_schema.PROCESSLIST WHERE ID <> CONNECTION_ID() AND USER = {}",
         literal(target.user())
     );
     let mut conn = LazyConnection::new(target);
-    for id in conn
-        .rows(&sql, STATEMENT_TIMEOUT)
-        .await
-        .iter()
-        .flatten()
-        .filter_map(|row| row.number("ID"))
-    {
-        // It may have ended already.
+    let sessions = conn.rows(&sql, STATEMENT_TIMEOUT).await.unwrap_or_default();
+
+    for id in sessions.iter().filter_map(|session| session.number("ID")) {
+        // The session may have ended already.
         let _ = conn.run(&format!("KILL {id}"), STATEMENT_TIMEOUT).await;
     }
+}
+
+/// Returns whether a login from this host can test `account`. It says nothing about an account for another subnet, or
+/// for mysqld's client certificate.
+fn admits_this_host(account: &Row) -> bool {
+    let is_host_range = account.text_or_empty("Host").contains(['%', '/']);
+    account.is_on("covers_us") && is_host_range && !needs_certificate(account)
 }
 
 fn needs_certificate(account: &Row) -> bool {
     matches!(account.text_or_empty("ssl_type").as_str(), "X509" | "SPECIFIED")
 }
 
+fn count_agents_with_tls(cluster: &ClusterSnapshot) -> usize {
+    member_agents(cluster)
+        .filter(|agent| agent.fingerprints.contains(TLS))
+        .count()
+}
+
 /// Returns the running agents of the members. A removed host must not get its account back.
-fn agents(cluster: &ClusterSnapshot) -> impl Iterator<Item = &AgentRecord> {
-    let is_member = |name: &String| {
-        cluster
-            .topology
-            .record()
-            .is_some_and(|it| it.members.contains_key(name))
-    };
-    cluster
-        .agents
-        .values()
-        .map(|node| &node.record)
-        .filter(move |agent| is_member(&agent.name))
+fn member_agents(cluster: &ClusterSnapshot) -> impl Iterator<Item = &AgentRecord> {
+    let topology = cluster.topology.record();
+    let agents = cluster.agents.values().map(|node| &node.record);
+    agents.filter(move |agent| topology.is_some_and(|topology| topology.members.contains_key(&agent.name)))
 }

@@ -39,7 +39,9 @@ const PASSWORDS: [&str; 3] = [
     "mysql.replication.password",
 ];
 
-/// Starts an `agent.yaml` that `init` wrote.
+const DEFAULT_ZOOKEEPER_PORT: u16 = 2181;
+
+/// The beginning of an `agent.yaml` that `init` wrote.
 pub(super) const SIGNATURE: &str = "# Written by `mysql-ha-agent init`";
 
 pub(crate) const CA_CERTIFICATE: &str = "authority.certificate";
@@ -50,16 +52,16 @@ pub(crate) const CA_KEY: &str = "authority.key";
 pub(crate) struct Settings(BTreeMap<String, Value>);
 
 impl Settings {
+    /// Parses YAML text. A key without a value counts as absent.
     pub(crate) fn parse(text: &str) -> Result<Self, Message> {
-        // The parser's message could quote a password.
-        let line = |error: serde_yaml::Error| error.location().map_or(1, |location| location.line());
-        let tree = serde_yaml::from_str(text).map_err(|error| format!("invalid YAML in line {}", line(error)))?;
-        Ok(Self(
-            keys::flatten("", tree)
-                .into_iter()
-                .filter(|(_, value)| !value.is_null())
-                .collect(),
-        ))
+        let tree = serde_yaml::from_str(text).map_err(|error| {
+            // The parser's message could quote a password.
+            let line = error.location().map_or(1, |location| location.line());
+            format!("invalid YAML in line {line}")
+        })?;
+
+        let entries = keys::flatten("", tree).into_iter();
+        Ok(Self(entries.filter(|(_, value)| !value.is_null()).collect()))
     }
 
     /// Returns the settings that the command line gives. `path` is the configuration file.
@@ -69,16 +71,13 @@ impl Settings {
             settings.set("cluster", cluster.as_str());
         }
         if !args.zookeeper.is_empty() {
-            // The validation reports an invalid address.
-            let address = |host: &String| HostPort::parse_or(host, 2181).map_or(host.clone(), |it| it.to_string());
-            settings.set(
-                "zookeeper.hosts",
-                args.zookeeper.iter().map(address).collect::<Vec<_>>(),
-            );
+            let hosts: Vec<String> = args.zookeeper.iter().map(|host| with_zookeeper_port(host)).collect();
+            settings.set("zookeeper.hosts", hosts);
         }
         if args.tls {
             settings.use_authority(path);
         }
+
         for (key, value) in &args.set {
             if PASSWORDS.contains(&key.as_str()) {
                 return Err(
@@ -86,14 +85,17 @@ impl Settings {
                         .with_hint(format!("use --set {key}_file")),
                 );
             }
-            let parsed = serde_yaml::from_str(value)
-                .ok()
-                .filter(|value: &Value| !value.is_mapping() && !value.is_null());
-            settings.set(key, parsed.unwrap_or_else(|| value.as_str().into()));
+
+            // A scalar or a list keeps its YAML type. Anything else is taken as text.
+            match serde_yaml::from_str::<Value>(value) {
+                Ok(parsed) if !parsed.is_mapping() && !parsed.is_null() => settings.set(key, parsed),
+                _ => settings.set(key, value.as_str()),
+            }
         }
         Ok(settings)
     }
 
+    /// Makes the agent and replication use TLS with the cluster's CA. `path` is the configuration file.
     pub(crate) fn use_authority(&mut self, path: &Path) {
         self.set("mysql.tls.ca_file", path.with_extension("ca.pem").display().to_string());
         self.set("mysql.replication.tls", true);
@@ -107,6 +109,7 @@ impl Settings {
         self.0.remove(key);
     }
 
+    /// Returns the strings under `key`, or none if it is absent or is not a list of strings.
     pub(crate) fn list(&self, key: &str) -> Vec<String> {
         self.0
             .get(key)
@@ -123,6 +126,7 @@ impl Settings {
         self.0.get(key)?.as_str()
     }
 
+    /// Returns the settings that are the same on all members.
     pub(crate) fn shared(&self) -> Self {
         let is_shared = |key: &str| SHARED.iter().any(|prefix| key.starts_with(prefix)) && key != "failover.priority";
         Self(self.0.clone().into_iter().filter(|(key, _)| is_shared(key)).collect())
@@ -149,29 +153,37 @@ impl Settings {
         self.text("mysql.password").is_some() && self.differences(&example).is_empty()
     }
 
-    /// Applies a repeated command to the configuration of a host that has not joined yet. Returns whether it differs.
-    /// The names stay, and on the first host so do the shared keys, which are in its secrets file too.
+    /// Applies a repeated command to the configuration of a host that has not joined yet. Returns whether that changed
+    /// anything. The names of the cluster and the member never change.
     pub(super) fn correct(&mut self, args: &Options, path: &Path, secrets: Option<&Self>) -> Result<bool, Message> {
-        let secrets = secrets.filter(|_| args.join.is_some());
-        let mut changes = secrets.map(Self::shared).unwrap_or_default();
-        changes
-            .0
-            .retain(|key, _| key.starts_with("zookeeper.") || key.starts_with("mysql."));
-        if secrets.and_then(Self::authority).is_some() {
-            changes.use_authority(path);
+        let mut options = Self::of_options(args, path)?;
+        options.remove("cluster");
+        options.remove("name");
+
+        let mut changes = Self::default();
+        if args.join.is_some()
+            && let Some(secrets) = secrets
+        {
+            changes = secrets.shared();
+            changes
+                .0
+                .retain(|key, _| key.starts_with("zookeeper.") || key.starts_with("mysql."));
+            if secrets.authority().is_some() {
+                changes.use_authority(path);
+            }
+        } else {
+            // On the first host, the shared keys stay, because they are in its secrets file too.
+            let shared = options.shared();
+            options.0.retain(|key, _| !shared.0.contains_key(key));
         }
-        let options = Self::of_options(args, path)?;
-        let shared = options.shared();
-        let may_change =
-            |key: &str| !["cluster", "name"].contains(&key) && (secrets.is_some() || !shared.0.contains_key(key));
-        changes
-            .0
-            .extend(options.0.into_iter().filter(|(key, _)| may_change(key)));
-        let differs = !changes.differences(self).is_empty();
+        changes.0.extend(options.0);
+
+        let has_changed = !changes.differences(self).is_empty();
         self.0.extend(changes.0);
-        Ok(differs)
+        Ok(has_changed)
     }
 
+    /// Returns the cluster's CA, or `None` unless these settings have its certificate and its key.
     pub(crate) fn authority(&self) -> Option<Identity> {
         Some(Identity {
             certificate: self.text(CA_CERTIFICATE)?.to_owned(),
@@ -184,6 +196,7 @@ impl Settings {
         let mut entries: Vec<_> = self.0.iter().collect();
         let order = keys::all();
         entries.sort_by_key(|(key, _)| order.iter().position(|known| known == *key).unwrap_or(order.len()));
+
         let mut root = Mapping::new();
         for (key, value) in entries {
             keys::insert(&mut root, key, value.clone());
@@ -197,6 +210,11 @@ impl Settings {
         config::parse(&self.yaml(), "", &|name| std::env::var(name).ok())
             .map_err(|errors| Message::new(errors.errors.iter().map(describe).collect::<String>()))
     }
+}
+
+/// Adds the default port to an address that has none. Leaves an invalid address for the validation to report.
+fn with_zookeeper_port(host: &str) -> String {
+    HostPort::parse_or(host, DEFAULT_ZOOKEEPER_PORT).map_or(host.to_owned(), |address| address.to_string())
 }
 
 /// This host's configuration, before the server has been inspected.
@@ -223,64 +241,49 @@ impl Draft {
         share: Option<Settings>,
     ) -> Result<Self, Message> {
         let mut options = Settings::of_options(args, path)?;
-        let has_own = secrets.is_some();
-        if share
-            .as_ref()
-            .zip(secrets.as_ref())
-            .is_some_and(|(it, own)| PASSWORDS.iter().any(|key| it.text(key) != own.text(key)))
+        if let Some(share) = &share
+            && let Some(secrets) = &secrets
         {
-            return Err(Message::new(format!(
-                "{} has other passwords than the file of --share",
-                secrets_path(path).display()
-            ))
-            .with_hint("use --share on a host that is not set up yet"));
+            check_same_passwords(share, secrets, path)?;
         }
-        let secrets = secrets.or(share);
-        let mut authority = secrets.as_ref().and_then(Settings::authority);
-        if let Some(existing) = existing.filter(|existing| !existing.0.is_empty() && !existing.is_example()) {
-            if let Some(cluster) = secrets
-                .as_ref()
-                .and_then(|secrets| secrets.text("cluster"))
-                .filter(|_| has_own)
-            {
-                options.fill("cluster", cluster);
-            }
-            if PASSWORDS
-                .iter()
-                .any(|key| existing.text(key).is_some_and(|text| text.starts_with("change-me")))
-            {
-                let path = path.display();
-                return Err(Message::new(format!("{path} has a password from the example"))
-                    .with_hint("change it, or delete the file"));
-            }
-            if args.tls && existing.text("mysql.tls.ca_file").is_none() {
-                return Err(
-                    Message::new("this host was set up without --tls").with_hint("run 'mysql-ha-agent rotate --tls'")
-                );
-            }
-            agree(&options, &existing, path, "and restart the agent and the guard")?;
-            return Ok(Self {
-                settings: existing,
-                exists: true,
-                secrets: None,
-                authority,
-            });
+
+        let existing = existing.unwrap_or_default();
+        if existing.0.is_empty() || existing.is_example() {
+            return Self::create(args, path, options, secrets, share);
         }
-        let mut settings = secrets.as_ref().map(Settings::shared).unwrap_or_default();
-        let is_members_file = secrets
-            .as_ref()
-            .is_some_and(|secrets| secrets.text("mysql.advertise").is_some());
-        let ca_name = settings
-            .text("mysql.tls.ca_file")
-            .and_then(|file| Path::new(file).file_name());
-        if is_members_file && authority.is_none() && ca_name == path.with_extension("ca.pem").file_name() {
-            return Err(
-                Message::new("this cluster uses --tls, and a member's agent.yaml lacks the CA's key")
-                    .with_hint("join with agent.secrets from the host that ran the first init or the last rotate"),
-            );
+
+        if let Some(secrets) = &secrets
+            && let Some(cluster) = secrets.text("cluster")
+        {
+            options.fill("cluster", cluster);
         }
-        if has_own && args.join.is_none() {
-            agree(
+        check_existing(args, path, &options, &existing)?;
+
+        Ok(Self {
+            settings: existing,
+            exists: true,
+            secrets: None,
+            authority: secrets.or(share).as_ref().and_then(Settings::authority),
+        })
+    }
+
+    /// Builds the configuration of a host that has none. It inherits the shared keys of `secrets`, or else of `share`.
+    /// Without `secrets`, this also makes a new secrets file.
+    fn create(
+        args: &Options,
+        path: &Path,
+        options: Settings,
+        secrets: Option<Settings>,
+        share: Option<Settings>,
+    ) -> Result<Self, Message> {
+        let inherited = secrets.as_ref().or(share.as_ref());
+        if let Some(inherited) = inherited {
+            check_ca_key_is_present(inherited, path)?;
+        }
+
+        let mut settings = inherited.map(Settings::shared).unwrap_or_default();
+        if secrets.is_some() && args.join.is_none() {
+            check_agreement(
                 &options.shared(),
                 &settings,
                 &secrets_path(path),
@@ -288,27 +291,36 @@ impl Draft {
             )?;
         }
         settings.0.extend(options.0);
-        let Some(cluster) = settings
-            .text("cluster")
-            .filter(|_| settings.0.contains_key("zookeeper.hosts"))
-        else {
-            return Err(Message::new("the cluster or its ZooKeeper servers are not named")
-                .with_hint("on the first host, give --cluster and --zookeeper")
-                .with_hint("on the others, give --join FILE"));
+
+        let has_zookeeper = settings.0.contains_key("zookeeper.hosts");
+        let cluster = match settings.text("cluster") {
+            Some(cluster) if has_zookeeper => cluster,
+            _ => {
+                return Err(Message::new("the cluster or its ZooKeeper servers are not named")
+                    .with_hint("on the first host, give --cluster and --zookeeper")
+                    .with_hint("on the others, give --join FILE"));
+            }
         };
-        if args.tls && secrets.is_none() {
-            authority = Some(authority::create(cluster).map_err(|error| format!("cannot create a CA: {error}"))?);
-        }
+
+        let authority = match inherited {
+            Some(inherited) => inherited.authority(),
+            None if args.tls => {
+                Some(authority::create(cluster).map_err(|error| format!("cannot create a CA: {error}"))?)
+            }
+            None => None,
+        };
         if authority.is_some() {
             settings.use_authority(path);
         }
-        let secrets = (!has_own)
-            .then(|| generate_secrets(&mut settings, authority.as_ref()))
-            .transpose()?;
+
+        let mut new_secrets = None;
+        if secrets.is_none() {
+            new_secrets = Some(generate_secrets(&mut settings, authority.as_ref())?);
+        }
         Ok(Self {
             settings,
             exists: false,
-            secrets,
+            secrets: new_secrets,
             authority,
         })
     }
@@ -317,34 +329,88 @@ impl Draft {
     pub(super) fn agent_yaml(&self) -> Option<String> {
         const HEADER: &str = ", which may correct it until this host has joined.\n\
              # /usr/share/mysql-ha-agent/agent.yaml.example describes all keys.\n";
-        (!self.exists).then(|| format!("{SIGNATURE}{HEADER}{}", self.settings.yaml()))
+
+        if self.exists {
+            return None;
+        }
+        Some(format!("{SIGNATURE}{HEADER}{}", self.settings.yaml()))
     }
 }
 
-/// Never suggests deleting the file, which may hold the only copy of the cluster's secrets.
-fn agree(options: &Settings, file: &Settings, path: &Path, after_editing: &str) -> Result<(), Message> {
-    match options.differences(file).join(", ").as_str() {
-        "" => Ok(()),
-        keys => Err(Message::new(format!("{} exists and differs in {keys}", path.display()))
-            .with_hint(format!("correct the command, or edit the file {after_editing}"))),
+/// Fails if the file of `--share` has other passwords than this host's `secrets`.
+fn check_same_passwords(share: &Settings, secrets: &Settings, path: &Path) -> Result<(), Message> {
+    if PASSWORDS.iter().all(|key| share.text(key) == secrets.text(key)) {
+        return Ok(());
     }
+
+    let text = format!(
+        "{} has other passwords than the file of --share",
+        secrets_path(path).display()
+    );
+    Err(Message::new(text).with_hint("use --share on a host that is not set up yet"))
+}
+
+/// Checks that the `existing` configuration at `path` can be used as it is.
+fn check_existing(args: &Options, path: &Path, options: &Settings, existing: &Settings) -> Result<(), Message> {
+    let mut passwords = PASSWORDS.iter().filter_map(|key| existing.text(key));
+    if passwords.any(|password| password.starts_with("change-me")) {
+        let path = path.display();
+        return Err(
+            Message::new(format!("{path} has a password from the example")).with_hint("change it, or delete the file")
+        );
+    }
+
+    if args.tls && existing.text("mysql.tls.ca_file").is_none() {
+        return Err(Message::new("this host was set up without --tls").with_hint("run 'mysql-ha-agent rotate --tls'"));
+    }
+
+    check_agreement(options, existing, path, "and restart the agent and the guard")
+}
+
+/// Fails if a member's `agent.yaml` stands in for the secrets file of a cluster that has its own CA.
+fn check_ca_key_is_present(secrets: &Settings, path: &Path) -> Result<(), Message> {
+    let is_agent_yaml = secrets.text("mysql.advertise").is_some();
+    let ca_file = secrets.text("mysql.tls.ca_file").map(Path::new);
+    let uses_our_ca = ca_file.and_then(Path::file_name) == path.with_extension("ca.pem").file_name();
+
+    if is_agent_yaml && uses_our_ca && secrets.authority().is_none() {
+        return Err(
+            Message::new("this cluster uses --tls, and a member's agent.yaml lacks the CA's key")
+                .with_hint("join with agent.secrets from the host that ran the first init or the last rotate"),
+        );
+    }
+    Ok(())
+}
+
+/// Fails if `options` differ from the `file` at `path`. `after_editing` ends the hint. The hint never suggests
+/// deleting the file, which may hold the only copy of the cluster's secrets.
+fn check_agreement(options: &Settings, file: &Settings, path: &Path, after_editing: &str) -> Result<(), Message> {
+    let keys = options.differences(file).join(", ");
+    if keys.is_empty() {
+        return Ok(());
+    }
+
+    Err(Message::new(format!("{} exists and differs in {keys}", path.display()))
+        .with_hint(format!("correct the command, or edit the file {after_editing}")))
 }
 
 /// Adds the accounts to `settings`, and returns the content of the secrets file.
 fn generate_secrets(settings: &mut Settings, authority: Option<&Identity>) -> Result<String, Message> {
     const HEADER: &str =
         "# For `mysql-ha-agent init --join` on the other hosts. Protect it like MySQL's root password.\n";
+
     settings.fill("zookeeper.auth.user", "mysql-ha");
     settings.fill("mysql.user", "agent");
     settings.fill("failover.durability", "lossless");
     for key in PASSWORDS {
-        if !settings.0.keys().any(|form| form.starts_with(key)) {
-            settings.set(
-                key,
-                password().map_err(|error| format!("cannot read /dev/urandom: {error}"))?,
-            );
+        // The prefix also matches the `_file` and `_env` forms of the key.
+        let is_set = settings.0.keys().any(|form| form.starts_with(key));
+        if !is_set {
+            let generated = password().map_err(|error| format!("cannot read /dev/urandom: {error}"))?;
+            settings.set(key, generated);
         }
     }
+
     let mut secrets = settings.shared();
     if let Some(authority) = authority {
         secrets.set(CA_CERTIFICATE, authority.certificate.as_str());
@@ -362,10 +428,16 @@ pub(crate) fn password() -> std::io::Result<String> {
         b"ABCDEFGHIJKLMNOPQRSTUVWXYZ",
         b"-_.+",
     ];
-    let mut random = [0; 32];
+
+    let mut random = [0_u8; 32];
     std::fs::File::open("/dev/urandom")?.read_exact(&mut random)?;
-    let pick = |(byte, class): (u8, &&[u8])| char::from(class[usize::from(byte) % class.len()]);
-    Ok(random.into_iter().zip(CLASSES.iter().cycle()).map(pick).collect())
+
+    let mut password = String::with_capacity(random.len());
+    for (byte, class) in random.into_iter().zip(CLASSES.iter().cycle()) {
+        let index = usize::from(byte) % class.len();
+        password.push(char::from(class[index]));
+    }
+    Ok(password)
 }
 
 /// Returns the secrets file that belongs to the configuration at `path`.

@@ -15,7 +15,7 @@ use mysql_ha_core::eligibility::problems;
 use mysql_ha_core::findings;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::reason::Reason;
-use mysql_ha_core::model::records::{Freshness, MemberState, Mode};
+use mysql_ha_core::model::records::{AgentRecord, Freshness, MemberState, Mode};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::verification;
 
@@ -23,33 +23,47 @@ use mysql_ha_core::verification;
 pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const POLL: Duration = Duration::from_millis(500);
 
-/// Waits for success. Returns the last result of `check`, and why `init` has not succeeded.
-pub(super) async fn wait(config: &Config, path: &Path, tree: &Tree, plan: &Plan) -> (Report, Option<Message>) {
-    let problem = || {
-        let cluster = tree.now();
-        agent::problem(config, Some(&*cluster)).or_else(|| join_problem(&cluster, &config.name))
-    };
+pub(super) struct Verdict {
+    /// The last result of `check`.
+    pub report: Report,
+    /// Why `init` has not succeeded, or `None` if it has.
+    pub problem: Option<Message>,
+}
+
+/// Waits for success, up to a deadline. Does not wait if the host has no agent.
+pub(super) async fn wait(config: &Config, path: &Path, tree: &Tree, plan: &Plan) -> Verdict {
     // Adoption waits one session timeout for the other replicas' agents.
     let deadline = Instant::now() + config.zookeeper.session_timeout + SETTLE_TIMEOUT;
     // A replica's new agent restarts the IO thread a few times, which `check` reports as a failure.
-    let may_settle = plan.role != Role::Primary && config.failover.mode != Mode::Observe;
+    let failure_may_be_transient = plan.role != Role::Primary && config.failover.mode != Mode::Observe;
+
     loop {
-        let is_last = !plan.has_agent || Instant::now() > deadline;
-        if is_last || problem().is_none() {
+        let is_last_attempt = !plan.has_agent || Instant::now() > deadline;
+        if is_last_attempt || member_problem(config, tree).is_none() {
             let report = check(config, path).await;
-            let (has_failed, problem) = (report.exit() != Exit::Done, problem());
-            if is_last || (problem.is_none() && !(has_failed && may_settle)) {
-                return (
-                    report,
-                    problem.or_else(|| has_failed.then(|| Message::new("'check' has failed"))),
-                );
+            let check_failed = report.exit() != Exit::Done;
+            let mut problem = member_problem(config, tree);
+
+            let is_worth_retrying = problem.is_some() || (check_failed && failure_may_be_transient);
+            if is_last_attempt || !is_worth_retrying {
+                if problem.is_none() && check_failed {
+                    problem = Some(Message::new("'check' has failed"));
+                }
+                return Verdict { report, problem };
             }
         }
+
         sleep(POLL).await;
     }
 }
 
-/// Returns why the member `name` has not joined, in its agent's words.
+/// Returns why this host's agent is not working or has not joined, or `None` if all is well.
+fn member_problem(config: &Config, tree: &Tree) -> Option<Message> {
+    let cluster = tree.now();
+    agent::problem(config, Some(&*cluster)).or_else(|| join_problem(&cluster, &config.name))
+}
+
+/// Returns why the member `name` has not joined, in its agent's words, or `None` if it has joined.
 fn join_problem(cluster: &ClusterSnapshot, name: &str) -> Option<Message> {
     let agent = match findings::agent(cluster, name) {
         Ok(agent) => agent,
@@ -58,37 +72,45 @@ fn join_problem(cluster: &ClusterSnapshot, name: &str) -> Option<Message> {
     if let Some(why) = problems::dump(agent) {
         return Some(why.to_owned());
     }
-    let has_joined = agent
-        .server
-        .as_ref()
-        .filter(|server| server.healthy)
-        .is_some_and(|server| {
-            match cluster.topology.record() {
-                // Observers adopt nothing.
-                _ if agent.mode == Mode::Observe => !matches!(
-                    agent.reason,
-                    Reason::Starting | Reason::Unsupported | Reason::DuplicateUuid | Reason::TwoWritableServers
-                ),
-                // The first host can get no further until a replica has an agent.
-                None => agent.reason == Reason::NoReplicas,
-                Some(topology) if topology.primary.as_deref() == Some(name) => {
-                    server.writable || topology.standby().is_some()
-                }
-                Some(topology) => {
-                    let is_attached = topology
-                        .members
-                        .get(name)
-                        .is_some_and(|member| member.state != MemberState::Na || server.freshness == Freshness::Behind);
-                    (is_attached || verification::differs(topology, name)) && agent.reason == Reason::Replicating
-                }
-            }
-        });
-    (!has_joined).then(|| {
+
+    if has_joined(cluster, name, agent) {
+        return None;
+    }
+    Some(
         agent
             .detail
             .clone()
-            .context(format!("{name} is not a working member yet"))
-    })
+            .context(format!("{name} is not a working member yet")),
+    )
+}
+
+/// Returns whether the member `name` has got as far as `init` can take it.
+fn has_joined(cluster: &ClusterSnapshot, name: &str, agent: &AgentRecord) -> bool {
+    let Some(server) = &agent.server else { return false };
+    if !server.healthy {
+        return false;
+    }
+
+    // An observing agent adopts no server, so it only has to find nothing in its way.
+    if agent.mode == Mode::Observe {
+        return !matches!(
+            agent.reason,
+            Reason::Starting | Reason::Unsupported | Reason::DuplicateUuid | Reason::TwoWritableServers
+        );
+    }
+
+    let Some(topology) = cluster.topology.record() else {
+        // The first host can get no further until a replica has an agent.
+        return agent.reason == Reason::NoReplicas;
+    };
+    if topology.primary.as_deref() == Some(name) {
+        return server.writable || topology.standby().is_some();
+    }
+
+    let is_lagging = server.freshness == Freshness::Behind;
+    let member = topology.members.get(name);
+    let is_attached = member.is_some_and(|member| member.state != MemberState::Na || is_lagging);
+    agent.reason == Reason::Replicating && (is_attached || verification::differs(topology, name))
 }
 
 #[cfg(test)]

@@ -1,9 +1,14 @@
 //! Changes keys in `agent.yaml`, and keeps the operator's comments.
 
+use std::ops::Range;
+
 use serde_yaml::Value;
 
 use crate::init::settings::Settings;
 use mysql_ha_core::model::message::Message;
+
+/// By how many spaces the keys of a new section are indented.
+const INDENT_STEP: usize = 2;
 
 /// A dotted key and its new value. `None` removes the key.
 pub(super) type Change = (String, Option<Value>);
@@ -19,59 +24,81 @@ pub(super) fn edit(text: &str, changes: &[Change]) -> Result<String, Message> {
         }
         edit_lines(&mut lines, key, value.as_ref());
     }
+
     let edited = lines.join("\n") + "\n";
     if Settings::parse(&edited).is_ok_and(|settings| settings == wanted) {
         return Ok(edited);
     }
+
+    // Editing line by line gave another result, so render the whole file again.
     let comments = text.lines().map(str::trim_start).filter(|line| line.starts_with('#'));
     Ok(comments.flat_map(|line| [line, "\n"]).collect::<String>() + &wanted.yaml())
 }
 
-/// Returns `None` for a comment or an empty line.
-fn indentation(line: &str) -> Option<usize> {
-    let content = line.trim_start();
-    (!content.is_empty() && !content.starts_with('#')).then_some(line.len() - content.len())
-}
-
-/// Understands only block style. The caller verifies the result.
+/// Sets the dotted `key` to `value`, or removes it. Understands only block style, so the caller verifies the result.
 fn edit_lines(lines: &mut Vec<String>, key: &str, value: Option<&Value>) {
-    // The lines of the current section, and the last key that was found.
-    let (mut start, mut end, mut indent) = (0, lines.len(), 0);
+    // Descend one section for each part of the key, and create the parts that are missing.
+    let mut section = 0..lines.len();
+    let mut default_indent = 0;
+    let mut key_line = 0;
     let mut label = String::new();
     for name in key.split('.') {
-        indent = lines[start..end]
-            .iter()
-            .find_map(|line| indentation(line))
-            .unwrap_or(indent);
+        let existing_indent = lines[section.clone()].iter().find_map(|line| indentation(line));
+        let indent = existing_indent.unwrap_or(default_indent);
         label = format!("{}{name}:", " ".repeat(indent));
-        start = match (start..end).find(|at| lines[*at].starts_with(&label)) {
-            Some(at) => at + 1,
+
+        key_line = match section.clone().find(|index| lines[*index].starts_with(&label)) {
+            Some(index) => index,
             None if value.is_none() => return,
-            None => {
-                let at = (start..end)
-                    .rfind(|at| indentation(&lines[*at]).is_some())
-                    .map_or(start, |last| last + 1);
-                lines.insert(at, label.clone());
-                at + 1
-            }
+            None => append_to_section(lines, section, label.clone()),
         };
-        let is_outside = |line: &String| indentation(line).is_some_and(|other| other <= indent);
-        end = lines[start..]
-            .iter()
-            .position(is_outside)
-            .map_or(lines.len(), |count| start + count);
-        indent += 2;
+        section = section_below(lines, key_line, indent);
+        default_indent = indent + INDENT_STEP;
     }
-    let old = lines.remove(start - 1);
+
+    let old_line = lines.remove(key_line);
     if let Some(value) = value {
-        // Within quotes, `#` may be part of a password.
-        let comment = old
-            .find(" #")
-            .filter(|at| !old[..*at].contains(['"', '\'']))
-            .map_or("", |at| &old[at..]);
+        let comment = trailing_comment(&old_line);
         let value = serde_yaml::to_string(value).unwrap_or_default();
-        lines.insert(start - 1, format!("{label} {}{comment}", value.trim_end()));
+        lines.insert(key_line, format!("{label} {}{comment}", value.trim_end()));
     }
+}
+
+/// Inserts `line` at the end of `section`, but before its trailing comments and empty lines. Returns its index.
+fn append_to_section(lines: &mut Vec<String>, section: Range<usize>, line: String) -> usize {
+    let last_content = section.clone().rfind(|index| indentation(&lines[*index]).is_some());
+    let index = last_content.map_or(section.start, |last| last + 1);
+    lines.insert(index, line);
+    index
+}
+
+/// Returns the lines that are nested under the key at `key_line`, which is indented by `key_indent`.
+fn section_below(lines: &[String], key_line: usize, key_indent: usize) -> Range<usize> {
+    let start = key_line + 1;
+    let is_outside = |line: &String| indentation(line).is_some_and(|indent| indent <= key_indent);
+
+    match lines[start..].iter().position(is_outside) {
+        Some(length) => start..start + length,
+        None => start..lines.len(),
+    }
+}
+
+/// Returns the comment at the end of `line` with its leading space, or an empty string.
+fn trailing_comment(line: &str) -> &str {
+    let Some(start) = line.find(" #") else { return "" };
+    let (content, comment) = line.split_at(start);
+
+    // Within quotes, `#` may be part of a password.
+    if content.contains(['"', '\'']) { "" } else { comment }
+}
+
+/// Returns how far `line` is indented, or `None` for a comment or an empty line.
+fn indentation(line: &str) -> Option<usize> {
+    let content = line.trim_start();
+    if content.is_empty() || content.starts_with('#') {
+        return None;
+    }
+    Some(line.len() - content.len())
 }
 
 #[cfg(test)]

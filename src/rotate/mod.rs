@@ -1,7 +1,7 @@
 //! `rotate`: replaces the cluster's secrets in two rounds (`docs/guides/tls.md#rotate-secrets`).
 //!
 //! After the first round (`prepare`), everything accepts the old and the new secrets. In the second (`finish`), each
-//! host switches to the new ones, and the last revokes the old ones. Every step can be repeated.
+//! host switches to the new ones, and the last revokes the old ones (`revoke`). Every step can be repeated.
 //!
 //! The agents' stages (`progress`) only order the rounds. A step that takes a secret away first proves that nothing
 //! needs it, by logins and by the fingerprints of what each agent and guard has loaded.
@@ -14,6 +14,7 @@ mod options;
 mod pending;
 mod prepare;
 mod progress;
+mod revoke;
 mod sites;
 
 use std::path::Path;
@@ -34,7 +35,8 @@ pub(crate) async fn rotate(
     let mut host = Host::open(config, path, reporter).await?;
     match &args.to {
         Some(directory) => converge::converge(&mut host, args, directory).await,
-        None if args.finish => finish::finish(&mut host, args.dry_run).await,
+        None if args.finish && args.dry_run => finish::preview(&mut host).await,
+        None if args.finish => finish::finish(&mut host).await,
         None => prepare::prepare(&mut host, args, None).await,
     }
 }

@@ -13,6 +13,13 @@ pub(crate) struct Options {
     pub defaults_file: Option<PathBuf>,
 }
 
+impl Options {
+    /// Returns whether the rotation covers `secret`. Without `--only`, it covers all.
+    pub(super) fn covers(&self, secret: Rotated) -> bool {
+        self.only.is_empty() || self.only.contains(&secret)
+    }
+}
+
 /// A kind of secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Rotated {

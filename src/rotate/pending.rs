@@ -3,16 +3,18 @@
 use std::path::{Path, PathBuf};
 
 use super::options::{Options, Rotated};
-use crate::config::Config;
+use crate::config::{Config, Secret};
 use crate::init::authority::{self, Identity};
 use crate::init::observe;
 use crate::init::settings::{self, CA_CERTIFICATE, CA_KEY, Settings};
 use crate::local_server::fingerprint;
 use mysql_ha_core::model::message::Message;
 
+// The keys of the secrets that a rotation changes.
 pub(super) const AGENT: &str = "mysql.password";
 pub(super) const REPLICATION: &str = "mysql.replication.password";
 pub(super) const ZOOKEEPER: &str = "zookeeper.auth.password";
+/// Holds the new ZooKeeper password between the two rounds.
 pub(super) const SECOND: &str = "zookeeper.auth.second_password";
 pub(super) const CA: &str = "authority";
 
@@ -24,6 +26,7 @@ const REPLACES: &str = "generated.keys";
 /// The host that generated the file, and keeps it.
 const HOST: &str = "generated.host";
 
+/// The new secrets of one rotation.
 pub(super) struct Pending {
     pub id: String,
     pub settings: Settings,
@@ -34,40 +37,47 @@ pub(super) fn path(config: &Path) -> PathBuf {
     config.with_extension("secrets.new")
 }
 
+/// Returns the key and the current value of each password in `config`. ZooKeeper's comes first, if there is one.
+pub(super) fn current_passwords(config: &Config) -> Vec<(&'static str, &Secret)> {
+    let mut passwords = Vec::new();
+    if let Some(auth) = config.zookeeper.auth() {
+        passwords.push((ZOOKEEPER, &auth.password));
+    }
+    passwords.push((AGENT, &config.mysql.password));
+    passwords.push((REPLICATION, &config.mysql.replication.password));
+    passwords
+}
+
 impl Pending {
-    /// Reads the file of `--join`. It may be from the `other` site's cluster.
-    pub(super) fn given(mut settings: Settings, config: &Config, other: Option<&str>) -> Result<Self, Message> {
-        if other.is_some() && settings.text("cluster") == other {
+    /// Reads the file of `--join`. A file from `other_cluster`, at the other site, is adapted to this cluster.
+    pub(super) fn from_join_file(file: &Path, config: &Config, other_cluster: Option<&str>) -> Result<Self, Message> {
+        let mut settings = observe::secrets(file)?;
+
+        let is_from_other_site = other_cluster.is_some() && settings.text("cluster") == other_cluster;
+        if is_from_other_site {
+            let hosts: Vec<String> = config.zookeeper.hosts.iter().map(ToString::to_string).collect();
             settings.set("cluster", config.cluster.as_str());
-            settings.set(
-                "zookeeper.hosts",
-                config
-                    .zookeeper
-                    .hosts
-                    .iter()
-                    .map(ToString::to_string)
-                    .collect::<Vec<_>>(),
-            );
+            settings.set("zookeeper.hosts", hosts);
         }
         Self::of(settings, config)
     }
 
+    /// Accepts `settings` only if `rotate` generated them for this cluster.
     fn of(settings: Settings, config: &Config) -> Result<Self, Message> {
-        let id = settings
-            .text("rotation.id")
-            .filter(|id| id.bytes().all(|it| it.is_ascii_hexdigit() || it == b'-'));
-        match id.filter(|_| settings.text(HOST).is_some() && settings.text("cluster") == Some(config.cluster.as_str()))
+        let is_generated = settings.text(HOST).is_some();
+        let is_for_this_cluster = settings.text("cluster") == Some(config.cluster.as_str());
+        if is_generated
+            && is_for_this_cluster
+            && let Some(id) = settings.text("rotation.id")
+            && id.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
         {
-            Some(id) => Ok(Self {
-                id: id.to_owned(),
-                settings,
-            }),
-            None => Err(Message::new(format!(
-                "the file has no new secrets for the cluster '{}'",
-                config.cluster
-            ))
-            .with_hint("use agent.secrets.new from the host on which you ran 'mysql-ha-agent rotate'")),
+            let id = id.to_owned();
+            return Ok(Self { id, settings });
         }
+
+        let text = format!("the file has no new secrets for the cluster '{}'", config.cluster);
+        Err(Message::new(text)
+            .with_hint("use agent.secrets.new from the host on which you ran 'mysql-ha-agent rotate'"))
     }
 
     /// Reads the file that belongs to the configuration at `file`, if it exists.
@@ -75,6 +85,7 @@ impl Pending {
         Self::read_file(&path(file), config)
     }
 
+    /// Reads the secrets in `file`, if it exists.
     pub(super) fn read_file(file: &Path, config: &Config) -> Result<Option<Self>, Message> {
         observe::settings(file)?
             .map(|settings| Self::of(settings, config))
@@ -83,21 +94,18 @@ impl Pending {
 
     /// Reads the files of `--to`. The id follows from the passwords, so hosts agree on it if they have the same.
     pub(super) fn from_files(directory: &Path, config: &Config) -> Result<Self, Message> {
-        let (mut settings, mut all) = (Settings::default(), Vec::new());
-        for (key, name) in [(ZOOKEEPER, "zookeeper"), (AGENT, "agent"), (REPLICATION, "replication")] {
-            let file = directory.join(format!("{name}-password"));
-            let text = std::fs::read_to_string(&file).map_err(|error| format!("{}: {error}", file.display()))?;
-            let password = text.lines().next().filter(|it| !it.is_empty());
-            all.push(
-                password
-                    .ok_or_else(|| format!("{} is empty", file.display()))?
-                    .to_owned(),
-            );
-            settings.set(key, password.unwrap_or_default());
-        }
+        let zookeeper = read_password(directory, "zookeeper")?;
+        let agent = read_password(directory, "agent")?;
+        let replication = read_password(directory, "replication")?;
+        let id = fingerprint::keyed(config, &zookeeper, &agent, &replication);
+
+        let mut settings = Settings::default();
+        settings.set(ZOOKEEPER, zookeeper);
+        settings.set(AGENT, agent);
+        settings.set(REPLICATION, replication);
         settings.set("cluster", config.cluster.as_str());
-        settings.set("rotation.id", fingerprint::keyed(config, &all[0], &all[1], &all[2]));
-        // Another host may have other passwords in use.
+        settings.set("rotation.id", id);
+        // All three count as new, because another host may have other passwords in use.
         settings.set(REPLACES, [AGENT, REPLICATION, ZOOKEEPER].join(" "));
         settings.set(HOST, directory.display().to_string());
         Self::of(settings, config)
@@ -105,74 +113,43 @@ impl Pending {
 
     /// Returns whether `config` has these passwords.
     pub(super) fn is_in_use(&self, config: &Config) -> bool {
-        let auth = config.zookeeper.auth().map(|auth| (ZOOKEEPER, &auth.password));
-        let mysql = [
-            (AGENT, &config.mysql.password),
-            (REPLICATION, &config.mysql.replication.password),
-        ];
-        auth.into_iter()
-            .chain(mysql)
-            .all(|(key, used)| self.password(key) == Some(used.reveal()))
+        current_passwords(config)
+            .into_iter()
+            .all(|(key, current)| self.password(key) == Some(current.reveal()))
     }
 
     /// Generates secrets for the configuration at `file`. `has_ca` means that the cluster uses a CA that we created.
     pub(super) fn generate(args: &Options, file: &Path, config: &Config, has_ca: bool) -> Result<Self, Message> {
-        let is_named = |what: Rotated| args.only.contains(&what);
-        let is_wanted = |what: Rotated| args.only.is_empty() || is_named(what);
-        if !has_ca && !args.tls && (is_named(Rotated::Ca) || is_named(Rotated::Certificates)) {
-            return Err(Message::new("init did not issue this cluster's certificates")
-                .with_hint("add --tls if it has none, or see \"Renew your own certificates\" in docs/guides/tls.md"));
+        check_only_option(args, config, has_ca)?;
+
+        let mut secrets = observe::settings(file)?.unwrap_or_default().shared();
+        remove_password(&mut secrets, SECOND);
+        let mut replaced = passwords_to_replace(args, config);
+        for key in &replaced {
+            remove_password(&mut secrets, key);
+            secrets.set(key, random_password()?);
         }
-        if config.zookeeper.auth().is_none() && is_named(Rotated::Zookeeper) {
-            return Err(Message::new("zookeeper.auth is not set").with_hint("see docs/guides/tls.md to enable it"));
-        }
-        let random = || settings::password().map_err(|error| format!("cannot read /dev/urandom: {error}"));
-        let (mut secrets, mut keys) = (observe::settings(file)?.unwrap_or_default().shared(), Vec::new());
-        let remove = |secrets: &mut Settings, key: &str| {
-            for form in FORMS {
-                secrets.remove(&format!("{key}{form}"));
-            }
-        };
-        remove(&mut secrets, SECOND);
-        for (key, is_new) in [
-            (AGENT, is_wanted(Rotated::Agent)),
-            (REPLICATION, is_wanted(Rotated::Replication)),
-            (
-                ZOOKEEPER,
-                is_wanted(Rotated::Zookeeper) && config.zookeeper.auth().is_some(),
-            ),
-        ] {
-            if is_new {
-                remove(&mut secrets, key);
-                secrets.set(key, random()?);
-                keys.push(key);
-            }
-        }
+
         if has_ca || args.tls {
-            let ca = if !has_ca || is_wanted(Rotated::Ca) {
-                keys.push(CA);
+            let ca = if !has_ca || args.covers(Rotated::Ca) {
+                replaced.push(CA);
                 authority::create(&config.cluster).map_err(|error| format!("cannot create a CA: {error}"))?
             } else {
-                observe::settings(&settings::secrets_path(file))?
-                    .and_then(|old| old.authority())
-                    .ok_or_else(|| {
-                        Message::new("this host does not have the CA's key")
-                            .with_hint("start on the host that has agent.secrets, or add 'ca' to --only")
-                    })?
+                current_authority(file)?
             };
             secrets.use_authority(file);
             secrets.set(CA_CERTIFICATE, ca.certificate);
             secrets.set(CA_KEY, ca.key);
         }
-        let id = format!(
-            "{}-{:08x}",
-            jiff::Timestamp::now().strftime("%Y-%m-%d"),
-            crc32fast::hash(random()?.as_bytes())
-        );
-        // A host that `init` sets up from this file has only the new secrets.
+
+        let date = jiff::Timestamp::now().strftime("%Y-%m-%d");
+        let random = crc32fast::hash(random_password()?.as_bytes());
+        let id = format!("{date}-{random:08x}");
+
         secrets.set("rotation.id", id.as_str());
+        // A host that `init` sets up from this file has only the new secrets.
         secrets.set("rotation.stage", "finished");
-        secrets.set(REPLACES, keys.join(" "));
+        secrets.set(REPLACES, replaced.join(" "));
         secrets.set(HOST, config.name.as_str());
         Ok(Self { id, settings: secrets })
     }
@@ -188,7 +165,10 @@ impl Pending {
 
     /// Returns the password if it is new.
     pub(super) fn password(&self, key: &str) -> Option<&str> {
-        self.settings.text(key).filter(|_| self.replaces(key))
+        if !self.replaces(key) {
+            return None;
+        }
+        self.settings.text(key)
     }
 
     /// Returns the CA that issues new certificates. Every rotation renews them.
@@ -196,10 +176,12 @@ impl Pending {
         self.settings.authority()
     }
 
+    /// Returns whether `host` generated these secrets.
     pub(super) fn is_from(&self, host: &str) -> bool {
         self.settings.text(HOST) == Some(host)
     }
 
+    /// Returns a sentence that lists what the rotation replaces.
     pub(super) fn describe(&self) -> String {
         let names = [
             (AGENT, "the agent's password"),
@@ -207,11 +189,77 @@ impl Pending {
             (ZOOKEEPER, "the ZooKeeper password"),
             (CA, "the CA"),
         ];
-        let new = names
-            .into_iter()
-            .filter(|(key, _)| self.replaces(key))
-            .map(|(_, name)| name);
-        let new: Vec<&str> = new.chain(self.authority().map(|_| "the certificates")).collect();
-        format!("Rotation {} replaces {}.", self.id, new.join(", "))
+
+        let mut replaced = Vec::new();
+        for (key, name) in names {
+            if self.replaces(key) {
+                replaced.push(name);
+            }
+        }
+        if self.authority().is_some() {
+            replaced.push("the certificates");
+        }
+        format!("Rotation {} replaces {}.", self.id, replaced.join(", "))
     }
+}
+
+/// Returns the first line of the file `NAME-password` in `directory`. Fails if that line is empty.
+fn read_password(directory: &Path, name: &str) -> Result<String, Message> {
+    let file = directory.join(format!("{name}-password"));
+    let text = std::fs::read_to_string(&file).map_err(|error| format!("{}: {error}", file.display()))?;
+
+    let password = text.lines().next().unwrap_or_default();
+    if password.is_empty() {
+        return Err(Message::new(format!("{} is empty", file.display())));
+    }
+    Ok(password.to_owned())
+}
+
+/// Fails if `--only` names a secret that this cluster does not have.
+fn check_only_option(args: &Options, config: &Config, has_ca: bool) -> Result<(), Message> {
+    let names_certificates = args.only.contains(&Rotated::Ca) || args.only.contains(&Rotated::Certificates);
+    if names_certificates && !has_ca && !args.tls {
+        return Err(Message::new("init did not issue this cluster's certificates")
+            .with_hint("add --tls if it has none, or see \"Renew your own certificates\" in docs/guides/tls.md"));
+    }
+
+    if args.only.contains(&Rotated::Zookeeper) && config.zookeeper.auth().is_none() {
+        return Err(Message::new("zookeeper.auth is not set").with_hint("see docs/guides/tls.md to enable it"));
+    }
+    Ok(())
+}
+
+/// Returns the keys of the passwords that get a new value.
+fn passwords_to_replace(args: &Options, config: &Config) -> Vec<&'static str> {
+    let mut keys = Vec::new();
+    if args.covers(Rotated::Agent) {
+        keys.push(AGENT);
+    }
+    if args.covers(Rotated::Replication) {
+        keys.push(REPLICATION);
+    }
+    if args.covers(Rotated::Zookeeper) && config.zookeeper.auth().is_some() {
+        keys.push(ZOOKEEPER);
+    }
+    keys
+}
+
+/// Removes the password `key` in all its forms.
+fn remove_password(settings: &mut Settings, key: &str) {
+    for form in FORMS {
+        settings.remove(&format!("{key}{form}"));
+    }
+}
+
+fn random_password() -> Result<String, Message> {
+    settings::password().map_err(|error| Message::new(format!("cannot read /dev/urandom: {error}")))
+}
+
+/// Reads the CA and its key from the secrets file that belongs to the configuration at `file`.
+fn current_authority(file: &Path) -> Result<Identity, Message> {
+    let secrets = observe::settings(&settings::secrets_path(file))?.unwrap_or_default();
+    secrets.authority().ok_or_else(|| {
+        Message::new("this host does not have the CA's key")
+            .with_hint("start on the host that has agent.secrets, or add 'ca' to --only")
+    })
 }

@@ -1,11 +1,20 @@
 //! Each test changes one thing in a host whose settings are suitable.
 
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
 use serde_json::json;
 
+use super::steps::Step;
 use super::*;
 use crate::cli::args::init_args;
 use crate::config::DEFAULT_PATH;
+use crate::init::authority::Identity;
+use crate::init::layout;
+use crate::init::settings::secrets_path;
+use crate::mysql::admin::provision::Server;
 use crate::operations::tests::{at, seen};
+use mysql_ha_core::model::snapshot::{ClusterSnapshot, Node};
 
 #[derive(Clone)]
 struct Host {

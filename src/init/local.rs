@@ -1,0 +1,142 @@
+//! Connects to the local server as its administrator, and derives this host's settings from it.
+
+use std::net::IpAddr;
+use std::path::Path;
+
+use super::layout;
+use super::observe::{self, LOCK_WAIT, unreachable};
+use super::options::Options;
+use super::repair::Repairer;
+use super::settings::{Draft, Settings, replication_user};
+use crate::config::{self, Config, HostPort};
+use crate::local_server::mysqld;
+use crate::mysql::admin::provision::Server;
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::{Connection, STATEMENT_TIMEOUT, Target};
+use crate::os::runtime::exit::{Exit, SubcommandError, refused, usage};
+use mysql_ha_core::model::message::Message;
+
+const DEFAULT_MYSQL_PORT: u16 = 3306;
+
+/// The local server, and the configuration for it.
+pub(super) struct Local {
+    pub config: Config,
+    pub admin_account: Target,
+    /// A session of `admin_account`.
+    pub admin: Connection,
+    pub server: Server,
+    /// mysqld's process, if it was found.
+    pub pid: Option<i32>,
+    /// mysqld's systemd unit.
+    pub unit: Option<String>,
+}
+
+impl Local {
+    pub(super) fn repairer(&self) -> Repairer<'_> {
+        Repairer {
+            config: &self.config,
+            admin: self.admin_account.clone(),
+        }
+    }
+}
+
+/// Logs in as the administrator, and completes a new configuration with what the server reports.
+pub(super) async fn inspect(args: &Options, path: &Path, draft: &mut Draft) -> Result<Local, SubcommandError> {
+    let login = observe::login(args.defaults_file.as_deref()).map_err(usage)?;
+    let config = if draft.exists {
+        config::load(path).map_err(usage)?
+    } else {
+        if draft.settings.text("mysql.host").is_none()
+            && let Some(socket) = login.get("socket")
+        {
+            draft.settings.fill("mysql.socket", socket.as_str());
+        }
+        preliminary_config(draft.settings.clone()).map_err(usage)?
+    };
+
+    let admin_account = observe::administrator(&config, &login);
+    let mut admin = match Connection::open_waiting(&admin_account, STATEMENT_TIMEOUT, LOCK_WAIT).await {
+        Ok(admin) => admin,
+        Err(error @ MysqlError::Refused { .. }) if !draft.exists => {
+            let message = error
+                .message()
+                .with_hint("for another socket, add --set mysql.socket=PATH");
+            return Err(SubcommandError::new(Exit::MysqlUnreachable, message));
+        }
+        Err(error) => return Err(unreachable(error)),
+    };
+    let server = observe::server(&mut admin).await?;
+    observe::check_filters(&config, admin_account.clone())
+        .await
+        .map_err(refused)?;
+
+    let pid = mysqld::find_process(&config)
+        .and_then(Result::ok)
+        .map(|mysqld| mysqld.pid());
+    let mut unit = config.mysql.service_unit.clone();
+    if unit.is_none()
+        && let Some(pid) = pid
+    {
+        unit = observe::unit_of(pid).await;
+    }
+
+    let mut local = Local {
+        config,
+        admin_account,
+        admin,
+        server,
+        pid,
+        unit,
+    };
+    if !draft.exists {
+        fill_host_settings(&mut draft.settings, &local, path);
+        local.config = draft.settings.config().map_err(usage)?;
+    }
+    Ok(local)
+}
+
+/// Validates the options before the server is contacted, with placeholders for the two keys that are decided later.
+fn preliminary_config(mut settings: Settings) -> Result<Config, Message> {
+    settings.fill("mysql.advertise", "localhost:3306");
+    settings.fill("mysql.replication.user", "repl");
+    settings.config()
+}
+
+/// Sets the keys that describe this host, unless the operator has. `path` is the configuration file.
+fn fill_host_settings(settings: &mut Settings, local: &Local, path: &Path) {
+    let config = &local.config;
+    settings.fill("name", config.name.as_str());
+    settings.fill("mysql.replication.user", replication_user(&config.name));
+    settings.fill("mysql.advertise", likely_address(&local.server).to_string());
+
+    if let Some(socket) = &config.mysql.socket {
+        settings.fill("mysql.socket", socket.display().to_string());
+    }
+    if let Some(unit) = &local.unit {
+        settings.fill("mysql.service_unit", unit.as_str());
+    }
+    if let Some(instance) = layout::instance(path) {
+        settings.fill("state_dir", config.state_dir.join(instance).display().to_string());
+    }
+}
+
+/// Returns the address at which the other hosts most likely reach the server.
+fn likely_address(server: &Server) -> HostPort {
+    let report_host = server.variable("report_host");
+    let bind_address = server.variable("bind_address");
+    let is_specific = |ip: IpAddr| !ip.is_unspecified() && !ip.is_loopback();
+    let host = if !report_host.is_empty() {
+        report_host.to_owned()
+    } else if bind_address.parse().is_ok_and(is_specific) {
+        bind_address.to_owned()
+    } else {
+        rustix::system::uname().nodename().to_string_lossy().into_owned()
+    };
+
+    // The port is 0 with `skip_networking`, which the plan reports.
+    let port = match server.variable("port").parse() {
+        Ok(0) | Err(_) => DEFAULT_MYSQL_PORT,
+        Ok(port) => port,
+    };
+    HostPort { host, port }
+}

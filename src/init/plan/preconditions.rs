@@ -1,0 +1,78 @@
+//! Refuses a host on which the plan could not succeed, or would be unsafe.
+
+use std::net::IpAddr;
+
+use super::input::Input;
+use super::role::Role;
+use mysql_ha_core::eligibility::requirements::{self, Init};
+use mysql_ha_core::model::message::Message;
+
+/// Fails with the first reason why this host cannot be set up in `role`.
+pub(super) fn check(input: &Input<'_>, role: Role) -> Result<(), Message> {
+    check_role_change(input, role)?;
+    check_startup_options(input)?;
+
+    let can_restart_agent = input.units().is_some();
+    if input.needs_restart() && input.is_agent_running() && !can_restart_agent {
+        return Err(
+            Message::new("the agent runs with an agent.yaml or a state that this command would replace")
+                .with_hint("stop the agent and the guard, and repeat the command"),
+        );
+    }
+
+    // mysqld is not trusted, and the path goes into a unit that runs as root.
+    let is_special = |character: char| character.is_control() || "\"\\%".contains(character);
+    if input.server.variable("datadir").contains(is_special) {
+        return Err(
+            Message::new("the data directory's path has a quote, backslash, % or control character")
+                .with_hint("rename it"),
+        );
+    }
+    Ok(())
+}
+
+/// Rejects a `bootstrap` or `rejoin` that the configuration forbids. It would fail after all the other steps.
+fn check_role_change(input: &Input<'_>, role: Role) -> Result<(), Message> {
+    let bootstraps = role == Role::Primary && !input.is_adoptable();
+
+    if input.is_observing() && (bootstraps || role == Role::New) {
+        return Err(
+            Message::new("failover.mode is observe, so the agent cannot promote, attach or clone this server")
+                .with_hint("set up replication yourself first, or use another failover.mode"),
+        );
+    }
+    if bootstraps && input.config.failover.priority == 0 {
+        return Err(
+            Message::new("failover.priority is 0, so this server cannot be the first primary")
+                .with_hint("raise it, or use --bootstrap on another host"),
+        );
+    }
+    Ok(())
+}
+
+/// Fails if mysqld must restart with other options. The error lists all of them, so that one restart is enough.
+fn check_startup_options(input: &Input<'_>) -> Result<(), Message> {
+    let Input { config, server, .. } = input;
+    let mut changes: Vec<_> = requirements::unmet(&server.variables, config.failover.durability)
+        .filter(|requirement| matches!(requirement.init, Some(Init::Refuse)))
+        .map(|requirement| requirement.fix)
+        .collect();
+
+    // The `check` subcommand needs no rule for these two, because it connects to `mysql.advertise`.
+    if server.is_on("skip_networking") {
+        changes.push("remove skip_networking");
+    }
+    let listens_only_locally = server.variable("bind_address").split(',').all(is_loopback);
+    if listens_only_locally && !is_loopback(&config.mysql.advertise.host) {
+        changes.push("set bind_address to an address that the other hosts reach");
+    }
+
+    if changes.is_empty() {
+        return Ok(());
+    }
+    Err(Message::new("mysqld needs other startup options").with_hint(requirements::startup_hint(&changes)))
+}
+
+fn is_loopback(host: &str) -> bool {
+    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+}
