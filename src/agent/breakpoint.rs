@@ -14,10 +14,19 @@ pub(super) async fn report(name: &str, last: &watch::Sender<Option<Arc<Decision>
     let Some(socket) = std::env::var_os("MYSQL_HA_BREAKPOINT_SOCKET") else {
         return;
     };
+    if next.outcome.routine {
+        return;
+    }
+
     let describe = |decision: &Decision| format!("{name} {} {}\n", decision.rule.name(), decision.outcome.detail);
-    let is_new = !next.outcome.routine && last.borrow().as_deref().map(describe) != Some(describe(next));
-    if is_new && let Ok(mut test) = UnixStream::connect(socket).await {
-        let _ = test.write_all(describe(next).as_bytes()).await;
+    let line = describe(next);
+    let last_line = last.borrow().as_deref().map(describe);
+    if last_line.as_ref() == Some(&line) {
+        return;
+    }
+
+    if let Ok(mut test) = UnixStream::connect(socket).await {
+        let _ = test.write_all(line.as_bytes()).await;
         let _ = test.read_u8().await;
     }
 }

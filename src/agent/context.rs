@@ -1,4 +1,4 @@
-//! What a task that works on the local server starts with.
+//! The configuration and handles that every task needs to work on the local server.
 
 use std::sync::Arc;
 

@@ -1,6 +1,7 @@
 //! The control loop: builds a view, steps the [`Dispatcher`] and passes its commands to the executors.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
@@ -56,62 +57,95 @@ pub(super) struct ControlLoop {
     pub renew: mpsc::Sender<()>,
 }
 
+/// Reports each step to the metrics, the log and systemd.
+#[derive(Default)]
+struct Reporters {
+    role_changes: RoleChanges,
+    log: DecisionLog,
+    notifier: Notifier,
+}
+
 impl ControlLoop {
     /// Runs until the core refuses to continue, and returns the reason.
     pub(super) async fn run(mut self) -> Message {
-        let mut server = self.shared.server.changes();
-        let (mut changes, mut log, mut notifier) =
-            (RoleChanges::default(), DecisionLog::default(), Notifier::default());
+        let mut server_changes = self.shared.server.changes();
+        let mut reporters = Reporters::default();
+
         loop {
-            let busy = Busy {
-                mysql: self.mysql.busy.is_set(),
-                zookeeper: self.zookeeper.busy.is_set(),
+            let next_step_in = match self.step(&mut reporters).await {
+                Ok(delay) => delay,
+                Err(refusal) => return refusal,
             };
-            let (view, at) = (self.view(), now());
-            self.inherit_filters(&view);
-            let step = self.dispatcher.step(&view, busy, at);
-            #[cfg(debug_assertions)]
-            super::breakpoint::report(&view.config.name, &self.decisions, &step.decision).await;
-            if let Some(state) = step.persist {
-                self.shared.server.files().save_controller(state);
-            }
-            if let Some(server_uuid) = step.managed {
-                self.mark_managed(&view, server_uuid);
-            }
-            self.set_failsafe_deadline(step.decision.acknowledged_until);
-            // A hook that a command starts takes its environment from this snapshot.
-            let cooldown = self.dispatcher.cooldown_end(&view, at);
-            let cycle = Arc::new(LoopSnapshot {
-                view,
-                decision: step.decision.clone(),
-                at,
-                cooldown,
-            });
-            self.snapshots.send_replace(Some(cycle.clone()));
-            let view = &cycle.view;
-            if let Err(refusal) = step.commands.into_iter().try_for_each(|command| self.execute(command)) {
-                return refusal;
-            }
-            notifier.cycle_completed(now());
-            changes.observe(view, &self.shared.metrics);
-            let epoch = view.snapshot.topology.record().map(|topology| topology.epoch);
-            epoch.into_iter().for_each(super::reporting::log::in_epoch);
-            log.record(&step.decision, step.write_deferred, epoch.unwrap_or(0), &notifier, at);
-            self.decisions.send_replace(Some(Arc::new(step.decision)));
-            if step.renew {
-                let _ = self.renew.try_send(());
-            }
+
             tokio::select! {
                 _ = self.snapshot.changed() => {}
                 _ = self.lease.changed() => {}
-                _ = server.changed() => {}
+                _ = server_changes.changed() => {}
                 () = self.zookeeper.busy.freed() => {}
                 () = self.mysql.busy.freed() => {}
-                () = sleep(step.next_in) => {}
+                () = sleep(next_step_in) => {}
             }
         }
     }
 
+    /// Makes one decision, starts its commands and publishes it. Returns the longest time until the next step. An error
+    /// is the reason why the core refuses to continue.
+    async fn step(&mut self, reporters: &mut Reporters) -> Result<Duration, Message> {
+        let busy = Busy {
+            mysql: self.mysql.busy.is_set(),
+            zookeeper: self.zookeeper.busy.is_set(),
+        };
+        let view = self.view();
+        let at = now();
+        self.inherit_filters(&view);
+        let step = self.dispatcher.step(&view, busy, at);
+        #[cfg(debug_assertions)]
+        super::breakpoint::report(&view.config.name, &self.decisions, &step.decision).await;
+
+        if let Some(state) = step.persist {
+            self.shared.server.files().save_controller(state);
+        }
+        if let Some(server_uuid) = step.managed {
+            self.mark_managed(&view, server_uuid);
+        }
+        self.set_failsafe_deadline(step.decision.acknowledged_until);
+
+        // A hook that a command starts takes its environment from this snapshot.
+        let cooldown = self.dispatcher.cooldown_end(&view, at);
+        let cycle = Arc::new(LoopSnapshot {
+            view,
+            decision: step.decision.clone(),
+            at,
+            cooldown,
+        });
+        self.snapshots.send_replace(Some(cycle.clone()));
+
+        for command in step.commands {
+            self.execute(command)?;
+        }
+
+        reporters.notifier.cycle_completed(now());
+        reporters.role_changes.observe(&cycle.view, &self.shared.metrics);
+        let epoch = cycle.view.snapshot.topology.record().map(|topology| topology.epoch);
+        if let Some(epoch) = epoch {
+            super::reporting::log::set_epoch(epoch);
+        }
+        reporters.log.record(
+            &step.decision,
+            step.write_deferred,
+            epoch.unwrap_or(0),
+            &reporters.notifier,
+            at,
+        );
+
+        self.decisions.send_replace(Some(Arc::new(step.decision)));
+        if step.renew {
+            let _ = self.renew.try_send(());
+        }
+        Ok(step.next_in)
+    }
+
+    /// Collects the latest observations, and marks the lease and the snapshot as seen.
     fn view(&mut self) -> View {
         let lease = self.dispatcher.lease(self.lease.borrow_and_update().clone());
         View {
@@ -123,12 +157,14 @@ impl ControlLoop {
         }
     }
 
+    /// Records in memory and in `member.json` that the cluster manages this server.
     fn mark_managed(&self, view: &View, server_uuid: String) {
         if view.server.managed_uuid.as_ref() != Some(&server_uuid) {
             self.shared
                 .server
                 .update(|server| server.managed_uuid = Some(server_uuid.clone()));
         }
+
         let member = Member {
             cluster: view.config.cluster.clone(),
             server_uuid,
@@ -139,21 +175,25 @@ impl ControlLoop {
 
     /// Adopts the filter state that the previous process published, if we have none. The next step sees it.
     fn inherit_filters(&self, view: &View) {
-        let published = filters::inherited(&Context { view, now: now() }).filter(|_| view.server.filtered.is_none());
-        if let Some(filtered) = published {
+        let published = filters::inherited(&Context { view, now: now() });
+        if view.server.filtered.is_none()
+            && let Some(filtered) = published
+        {
             self.shared.server.update(|server| {
                 server.filtered.get_or_insert(filtered);
             });
         }
     }
 
+    /// Passes the failsafe deadline to the fencing task and, if it has changed, to the writer of the lease file.
     fn set_failsafe_deadline(&self, until: Option<Moment>) {
         self.deadline.acknowledged(until);
         self.acknowledged
             .send_if_modified(|before| std::mem::replace(before, until) != until);
     }
 
-    /// Never blocks. A full queue of size one means that the same request is already pending. An error ends the loop.
+    /// Passes a command to its executor without blocking. A full queue of size one means that the same request is
+    /// already pending. An error ends the control loop.
     fn execute(&self, command: Command) -> Result<(), Message> {
         match command {
             Command::Exit(why) => return Err(why),

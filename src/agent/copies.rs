@@ -19,6 +19,8 @@ use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::Topology;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How many ZooKeeper servers there is time to try.
+const ZOOKEEPER_ATTEMPTS: u32 = 3;
 
 /// The other host that wrote `state_dir`.
 pub(crate) struct Origin {
@@ -31,36 +33,43 @@ pub(crate) struct Origin {
 /// Returns the host that wrote `state_dir`, if that is another one. Uses the network only if this host lacks the
 /// recorded IP address, as a restarted container does.
 pub(crate) fn origin(config: &Config) -> Option<Origin> {
-    let Home { advertise, ip } = store::home(&config.state_dir).try_read().ok()??;
+    let Ok(Some(Home { advertise, ip })) = store::home(&config.state_dir).try_read() else {
+        return None;
+    };
     if is_local(ip) {
         return None;
     }
 
+    // Usually the advertised name decides: this host is the member if the name resolves to it.
     let addresses = resolve(&advertise).unwrap_or_default();
-    if addresses.is_empty() || addresses.iter().any(|it| !it.ip().is_loopback()) {
-        return own_ip(&addresses).is_none().then_some(Origin {
+    let is_loopback_only = !addresses.is_empty() && addresses.iter().all(|address| address.ip().is_loopback());
+    if !is_loopback_only {
+        if own_ip(&addresses).is_some() {
+            return None;
+        }
+        return Some(Origin {
             advertise,
             unidentified: None,
         });
     }
 
-    // The name says nothing. The member itself may have been renumbered, and another may have its old address.
-    let old = SocketAddr::new(ip, addresses.first()?.port());
-    if TcpStream::connect_timeout(&old, CONNECT_TIMEOUT).is_err() {
+    // A loopback address proves nothing, so identify the server at the recorded address. The member itself may have a
+    // new IP address, and another server may have its old one.
+    let recorded_address = SocketAddr::new(ip, addresses.first()?.port());
+    if TcpStream::connect_timeout(&recorded_address, CONNECT_TIMEOUT).is_err() {
         return None;
     }
-    match in_own_runtime(member_answers_at(config, old)) {
-        Ok(false) => None,
-        Ok(true) => Some(Origin {
-            advertise,
-            unidentified: None,
-        }),
-        // The origin also refuses a copy that predates a password rotation.
-        Err(why) => Some(Origin {
-            advertise,
-            unidentified: Some(why),
-        }),
-    }
+
+    let unidentified = match in_own_runtime(member_answers_at(config, recorded_address)) {
+        Ok(false) => return None,
+        Ok(true) => None,
+        // This may still be the origin, which refuses the login of a copy that predates a password rotation.
+        Err(why) => Some(why),
+    };
+    Some(Origin {
+        advertise,
+        unidentified,
+    })
 }
 
 /// Returns whether the server at `address` is the member that this host claims to be.
@@ -78,10 +87,11 @@ async fn member_answers_at(config: &Config, address: SocketAddr) -> Result<bool,
 }
 
 async fn read_topology(config: &Config) -> Result<Topology, Message> {
-    let (viewer, _writer) = coordination::open_tree(config, &coordination::connect(config, false));
+    let keep_session = false;
+    let (viewer, _writer) = coordination::open_tree(config, &coordination::connect(config, keep_session));
     let mut view = viewer.view();
-    // Long enough to try three servers.
-    let limit = config.zookeeper.op_timeout * 3 + CONNECT_TIMEOUT;
+
+    let limit = config.zookeeper.op_timeout * ZOOKEEPER_ATTEMPTS + CONNECT_TIMEOUT;
     let Ok(Ok(snapshot)) = timeout(limit, view.wait_for(|snapshot| snapshot.complete)).await else {
         return Err("ZooKeeper cannot be reached".into());
     };
@@ -98,6 +108,7 @@ async fn uuid_at(config: &Config, topology: &Topology, address: SocketAddr) -> R
             host,
             port: address.port(),
         });
+
         match peer::gtids(&target.resolved_to(address.ip()), CONNECT_TIMEOUT).await {
             Ok(gtids) => return Ok(gtids.state.uuid),
             Err(MysqlError::Tls { .. }) => {}
@@ -106,10 +117,12 @@ async fn uuid_at(config: &Config, topology: &Topology, address: SocketAddr) -> R
             Err(_) => return Err(format!("{address} does not answer a query").into()),
         }
     }
+
     Err(format!("{address} has no member's certificate").into())
 }
 
-/// Blocks on `query`. Its tasks and its ZooKeeper connection end with it.
+/// Runs `query` on a thread and runtime of its own, and blocks until it is done. Its tasks and its ZooKeeper connection
+/// end with that runtime.
 fn in_own_runtime(query: impl Future<Output = Result<bool, Message>> + Send) -> Result<bool, Message> {
     let run = || {
         Builder::new_current_thread()
@@ -118,7 +131,11 @@ fn in_own_runtime(query: impl Future<Output = Result<bool, Message>> + Send) -> 
             .map_err(|error| Message::new(error.to_string()))?
             .block_on(query)
     };
-    std::thread::scope(|scope| scope.spawn(run).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+
+    match std::thread::scope(|scope| scope.spawn(run).join()) {
+        Ok(result) => result,
+        Err(panic) => std::panic::resume_unwind(panic),
+    }
 }
 
 /// Fails if the configuration came with a copy of another host, whose place in the cluster this one would take.

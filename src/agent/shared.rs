@@ -58,10 +58,10 @@ impl ServerCell {
     /// fenced, because a restarted agent that cannot log in still inherits the lease.
     pub fn may_be_writable(&self) -> bool {
         let server = self.sender.borrow();
-        server
-            .facts
-            .as_ref()
-            .map_or(!server.fence.is_complete(), |(facts, _)| !facts.super_read_only)
+        match &server.facts {
+            Some((facts, _)) => !facts.super_read_only,
+            None => !server.fence.is_complete(),
+        }
     }
 
     /// Returns whether we fenced the server.
@@ -70,8 +70,8 @@ impl ServerCell {
     }
 
     /// Reads part of the state without cloning it.
-    pub fn inspect<T>(&self, at: impl FnOnce(&Server) -> T) -> T {
-        at(&self.sender.borrow())
+    pub fn inspect<T>(&self, read: impl FnOnce(&Server) -> T) -> T {
+        read(&self.sender.borrow())
     }
 
     /// Subscribes to changes.
@@ -96,6 +96,7 @@ impl ServerCell {
         self.sender.send_if_modified(|server| {
             let before = server.clone();
             output = Some(edit(server));
+
             let changed = *server != before;
             if changed {
                 // Under the lock, so that changes are persisted in order (case 11 in `core::fencing::tracking`).
@@ -124,8 +125,11 @@ fn log_data_changes(before: &Server, server: &Server) {
             );
         }
     }
+
+    if server.filtered == before.filtered {
+        return;
+    }
     match &server.filtered {
-        _ if server.filtered == before.filtered => {}
         Some(FilteredData { filters, .. }) => warn!(
             event = "left_out",
             filters, "the server has replication filters: it can be promoted only if all members share them"
@@ -154,7 +158,7 @@ pub struct Shared {
     pub classify: mpsc::Sender<Unclassified>,
 }
 
-/// GTIDs of a reading that waits until this is dropped.
+/// A request to classify newly logged GTIDs. The reading that found them waits until the request is dropped.
 #[derive(Debug)]
 pub struct Unclassified {
     pub gtids: GtidSet,
@@ -186,7 +190,12 @@ impl Deadline {
     /// Returns the later deadline, or `None` without a lease.
     pub fn get(&self) -> Option<Moment> {
         let lease = self.lease.load(Ordering::Acquire);
-        (lease != 0).then(|| Moment(lease.max(self.acknowledged.load(Ordering::Acquire))))
+        if lease == 0 {
+            return None;
+        }
+
+        let failsafe = self.acknowledged.load(Ordering::Acquire);
+        Some(Moment(lease.max(failsafe)))
     }
 
     /// Sets the failsafe deadline.
@@ -214,16 +223,11 @@ impl GuardFile {
         }
     }
 
-    /// Returns the guard's last report.
+    /// Returns the guard's last report, or `None` if its file cannot be read in time.
     pub(super) async fn report(&self) -> Option<GuardReport> {
         let path = self.path.clone();
-        let line = self
-            .reading
-            .lock()
-            .await
-            .run(move || presence::line(&path))
-            .await
-            .flatten()?;
+        let read_line = move || presence::line(&path);
+        let line = self.reading.lock().await.run(read_line).await.flatten()?;
         Some(GuardReport::parse(&line, &self.boot_id))
     }
 }
@@ -258,20 +262,29 @@ impl Shared {
             .map(|decision| decision.epoch)
     }
 
-    /// Does the I/O that must precede `Server::take_reading`. Classifies what a read-only server has logged, and returns
-    /// the guard's fence report if the agent did not fence it.
+    /// Does the I/O that must precede `Server::take_reading`. Classifies what a read-only server has logged, and
+    /// returns the guard's fence report if the agent did not fence the server.
     pub async fn prepare_reading(&self, facts: Option<&ServerFacts>) -> Option<FenceReport> {
         let facts = facts?;
+
         let gtids = self.server.inspect(|server| no_ops::newly_logged(server, facts));
-        let (_done, classified) = oneshot::channel();
-        if !gtids.is_empty() && self.classify.try_send(Unclassified { gtids, _done }).is_ok() {
-            let _ = tokio::time::timeout(CLASSIFY_TIMEOUT, classified).await;
+        if !gtids.is_empty() {
+            self.await_classification(gtids).await;
         }
-        let matters = facts.super_read_only && !self.server.is_fenced();
-        if matters {
-            self.guard.report().await?.fence_report
-        } else {
-            None
+
+        let guard_may_have_fenced = facts.super_read_only && !self.server.is_fenced();
+        if !guard_may_have_fenced {
+            return None;
+        }
+        self.guard.report().await?.fence_report
+    }
+
+    /// Asks the `no_ops` task to classify `gtids`, and waits briefly until it has.
+    async fn await_classification(&self, gtids: GtidSet) {
+        let (done, classified) = oneshot::channel();
+        let request = Unclassified { gtids, _done: done };
+        if self.classify.try_send(request).is_ok() {
+            let _ = tokio::time::timeout(CLASSIFY_TIMEOUT, classified).await;
         }
     }
 }
@@ -291,10 +304,8 @@ impl BusyFlag {
 
     /// Claims the idle executor.
     pub fn take(&self) -> BusyGuard {
-        assert!(
-            !self.flag.swap(true, Ordering::AcqRel),
-            "invariant: an executor runs one action at a time"
-        );
+        let was_busy = self.flag.swap(true, Ordering::AcqRel);
+        assert!(!was_busy, "invariant: an executor runs one action at a time");
         BusyGuard(self.clone())
     }
 

@@ -33,9 +33,17 @@ pub struct Files {
     marker: Marker,
     /// The agent's pid: the process that has locked `state_dir`.
     agent: Option<u32>,
-    marker_io: BackgroundIo<(Result<Marker, StoreError>, Option<u32>)>,
+    marker_io: BackgroundIo<StateDirReading>,
     warned_lease: bool,
     warned_marker: bool,
+}
+
+/// The result of one background read of `state_dir`.
+#[derive(Debug)]
+struct StateDirReading {
+    marker: Result<Marker, StoreError>,
+    /// The pid of the process that has locked the directory, if any.
+    lock_holder: Option<u32>,
 }
 
 impl Files {
@@ -59,89 +67,93 @@ impl Files {
         }
     }
 
-    /// Whether the agent has the guard's name, and therefore reads its fence reports.
+    /// Returns whether the agent has the guard's name, and therefore reads its fence reports.
     pub fn has_same_name(&self) -> bool {
         self.lease_path == self.own_path
     }
 
     /// Returns the lease from the file, or the last known lease if the file has none (case 9 in [`crate::guard`]).
     pub fn lease(&mut self) -> Option<Lease> {
-        let problem = match self.reader.read(&self.lease_path) {
-            Ok(Some(state)) if state.boot_id == self.boot_id => {
-                self.budget = state.budget.unwrap_or(self.budget);
-                self.lease = Some(Lease {
-                    until: state.until,
-                    instance: state.instance,
-                });
-                None
-            }
-            Ok(_) => None,
-            Err(error) => Some(error.to_string()),
-        };
-        if let Some(why) = problem.as_ref().filter(|_| !self.warned_lease) {
+        let reading = self.reader.read(&self.lease_path);
+        if let Err(why) = &reading
+            && !self.warned_lease
+        {
             warn!(event = "lease_file", path = %self.lease_path.display(), %why,
                 "cannot read the lease file; using the last known expiry");
         }
-        self.warned_lease = problem.is_some();
+        self.warned_lease = reading.is_err();
+
+        if let Ok(Some(state)) = reading
+            && state.boot_id == self.boot_id
+        {
+            self.budget = state.budget.unwrap_or(self.budget);
+            self.lease = Some(Lease {
+                until: state.until,
+                instance: state.instance,
+            });
+        }
         self.lease.clone()
     }
 
-    /// The same for a writable server. If that lease is not valid at `now`, switches to the lease that the server's
-    /// agent holds under another name (case 21 in [`crate::guard`]).
+    /// Returns the lease of a writable server. If [`Self::lease`] is not valid at `now`, switches to the lease that the
+    /// server's agent holds under another name, if any (case 21 in [`crate::guard`]).
     pub fn lease_by_any_name(&mut self, now: Moment) -> Option<Lease> {
         let lease = self.lease();
-        if lease
-            .as_ref()
-            .and_then(|lease| lease.until)
-            .is_some_and(|until| now < until)
-        {
+        let deadline = lease.as_ref().and_then(|lease| lease.until);
+        if deadline.is_some_and(|deadline| now < deadline) {
             return lease;
         }
+
         let Some(path) = self.find_agent_lease(now) else {
             return lease;
         };
         let warning = Message::new("the agent and the guard have different names; using the agent's lease file")
             .with_hint("set `name` in the configuration and restart the guard");
         warn!(event = "another_name", path = %path.display(), "{warning}");
+
         self.lease_path = path;
         self.lease()
     }
 
     /// Finds a file in `run_dir` with a valid lease of the process that has locked `state_dir`.
     fn find_agent_lease(&self, now: Moment) -> Option<PathBuf> {
-        let prefix = format!("{}-", self.cluster);
-        let in_cluster = |path: &PathBuf| {
-            path.file_name()
-                .is_some_and(|name| name.to_string_lossy().starts_with(&prefix))
-        };
-        let leases = lease_file::valid_leases(self.lease_path.parent()?, &self.boot_id, now);
-        let mut agent_leases = leases
-            .into_iter()
-            .filter(|(path, state)| Some(state.pid) == self.agent && in_cluster(path));
-        agent_leases.next().map(|(path, _)| path)
+        let run_dir = self.lease_path.parent()?;
+        let cluster_prefix = format!("{}-", self.cluster);
+
+        for (path, state) in lease_file::valid_leases(run_dir, &self.boot_id, now) {
+            let file_name = path.file_name().unwrap_or_default().to_string_lossy();
+            if Some(state.pid) == self.agent && file_name.starts_with(&cluster_prefix) {
+                return Some(path);
+            }
+        }
+        None
     }
 
-    /// Whether the file shows a lease with more than the budget left. Called during a fence.
+    /// Returns whether the file shows a lease with more than the budget left. Called during a fence.
     pub fn is_lease_renewed(&self, now: Moment) -> bool {
-        let state = self.reader.clone().read(&self.lease_path).ok().flatten();
-        let state = state.filter(|state| state.boot_id == self.boot_id);
-        state
-            .and_then(|state| state.fence_at(self.budget))
-            .is_some_and(|start| now < start)
+        let Ok(Some(state)) = self.reader.clone().read(&self.lease_path) else {
+            return false;
+        };
+        state.boot_id == self.boot_id && state.fence_at(self.budget).is_some_and(|fence_at| now < fence_at)
     }
 
     /// Completes when the lease file shows no more than the budget of the lease left.
     pub fn fence_due(&self) -> impl Future<Output = ()> + use<> {
         let budget = self.budget;
-        let (mut reader, path, boot_id) = (self.reader.clone(), self.lease_path.clone(), self.boot_id.clone());
+        let mut reader = self.reader.clone();
+        let path = self.lease_path.clone();
+        let boot_id = self.boot_id.clone();
+
         async move {
             loop {
-                let state = reader.read(&path).ok().flatten();
-                let remaining = match state.filter(|state| state.boot_id == boot_id) {
-                    Some(state) => state
-                        .fence_at(budget)
-                        .map_or(Duration::ZERO, |start| start.until(clock::now())),
-                    None => POLL_INTERVAL,
+                let remaining = match reader.read(&path) {
+                    Ok(Some(state)) if state.boot_id == boot_id => match state.fence_at(budget) {
+                        Some(fence_at) => fence_at.until(clock::now()),
+                        // The agent has no lease.
+                        None => Duration::ZERO,
+                    },
+                    // The file says nothing about this boot, so keep polling.
+                    _ => POLL_INTERVAL,
                 };
                 if remaining.is_zero() {
                     return;
@@ -153,22 +165,35 @@ impl Files {
 
     /// Rereads the marker. Returns the last known value if the disk hangs or fails.
     pub async fn marker(&mut self) -> Marker {
-        let (dir, cluster) = (self.state_dir.clone(), self.cluster.clone());
-        let read = move || (read_marker(&dir, &cluster), store::lock_holder(&dir));
-        if let Some((marker, agent)) = self.marker_io.run(read).await {
-            let warned = std::mem::replace(&mut self.warned_marker, marker.is_err());
-            match marker {
-                Ok(marker) => self.marker = marker,
-                // Warn only once: on a replica this runs four times per second.
-                Err(_) if warned => {}
-                Err(error) => warn!(event = "marker", %error, "cannot read member.json or copy.json in state_dir"),
+        let state_dir = self.state_dir.clone();
+        let cluster = self.cluster.clone();
+        let read = move || StateDirReading {
+            marker: read_marker(&state_dir, &cluster),
+            lock_holder: store::lock_holder(&state_dir),
+        };
+        let Some(reading) = self.marker_io.run(read).await else {
+            return self.marker.clone();
+        };
+
+        match reading.marker {
+            Ok(marker) => {
+                self.marker = marker;
+                self.warned_marker = false;
             }
-            self.agent = agent.or(self.agent);
+            // Warn only once: on a replica this runs four times per second.
+            Err(_) if self.warned_marker => {}
+            Err(error) => {
+                self.warned_marker = true;
+                warn!(event = "marker", %error, "cannot read member.json or copy.json in state_dir");
+            }
         }
+
+        self.agent = reading.lock_holder.or(self.agent);
         self.marker.clone()
     }
 }
 
+/// Returns the server that `cluster` manages on this host, or `Marker::Absent` if there is none to fence.
 fn read_marker(state_dir: &std::path::Path, cluster: &str) -> Result<Marker, StoreError> {
     // A clone clears `super_read_only` to drop tables, and must not be fenced. The server was read-only and had no
     // lease when it began (`core::recovery::preconditions`). Even a malformed clone record counts.
@@ -178,14 +203,16 @@ fn read_marker(state_dir: &std::path::Path, cluster: &str) -> Result<Marker, Sto
         Err(error @ StoreError::Io { .. }) => return Err(error),
         Ok(Some(_)) | Err(_) => return Ok(Marker::Absent),
     }
-    // The same goes for the load of a dump.
+
+    // A restore that is loading a dump must not be fenced either.
     if store::has_restore_state(state_dir)? {
         return Ok(Marker::Absent);
     }
-    let member = store::member(state_dir)
-        .try_read()?
-        .filter(|member| member.adopted && member.cluster == cluster);
-    Ok(member.map_or(Marker::Absent, |member| Marker::Of(member.server_uuid)))
+
+    match store::member(state_dir).try_read()? {
+        Some(member) if member.adopted && member.cluster == cluster => Ok(Marker::Of(member.server_uuid)),
+        _ => Ok(Marker::Absent),
+    }
 }
 
 #[cfg(test)]

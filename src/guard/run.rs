@@ -46,6 +46,10 @@ const AGENT_START: Duration = Duration::from_secs(60);
 const AGENT_RESTART: Duration = Duration::from_secs(2);
 /// The delay before repeating a fence that failed or was undone.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// How many timeouts a keepalive can spend in a row: one for the probe and two for the pings.
+const KEEPALIVE_TIMEOUTS: u32 = 3;
+/// How many more timeouts the rehearsal of a fence can spend.
+const REHEARSAL_TIMEOUTS: u32 = 5;
 
 /// Runs the guard until it is stopped. `path` is the configuration file, which SIGHUP reloads.
 pub(crate) async fn run(config: Config, path: &Path) -> Result<(), SubcommandError> {
@@ -53,27 +57,10 @@ pub(crate) async fn run(config: Config, path: &Path) -> Result<(), SubcommandErr
     trusted_directories(&config)?;
     mysqld::check_process(&config)?;
 
-    let presence_path = presence::guard_path(&config.run_dir, &config.cluster, &config.name);
-    let presence = match Presence::take(&presence_path) {
-        Ok(presence) => Some(presence),
-        Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
-            // A killed predecessor may be stuck on a disk with the lock, or have just exited. Let systemd retry.
-            let exiting = presence::holder(&presence_path).is_none_or(is_dying);
-            let exit = if exiting { Exit::No } else { Exit::Refused };
-            let problem = format!("another guard is already running for this server: {error}");
-            return Err(SubcommandError::new(exit, problem));
-        }
-        // Fencing works without the file.
-        Err(error) => {
-            warn!(
-                event = "presence", %error,
-                "cannot use the guard's state file; the agent will report the guard as missing"
-            );
-            None
-        }
-    };
+    let presence = take_presence(&config)?;
     let mut guard = Guard::new(&config, boot_id, presence);
     guard.publish_login(&config);
+
     let mut reloads = reloads(path.to_owned());
     let mut stop = std::pin::pin!(notify::stop_signal());
     let mut socket_moved = std::pin::pin!(mysqld::await_moved_socket(&config));
@@ -89,16 +76,41 @@ pub(crate) async fn run(config: Config, path: &Path) -> Result<(), SubcommandErr
             Some(next) = reloads.recv() => guard.reload(&next),
             () = &mut stop => {
                 notify::stopping();
-                // A running agent warns if the guard stays away.
-                if guard.rule == GuardRule::LeaseValid.name() && presence::holder(&guard.files.lease_path).is_none() {
-                    warn!(event = "stopped", "stopping the guard; nothing on this host fences the primary now");
-                } else {
-                    info!(event = "stopped", "stopping the guard");
-                }
+                guard.log_stop();
                 return Ok(());
             }
         }
     }
+}
+
+/// Locks the guard's state file. Returns `None` if the file is unusable, and fails if another guard has the lock.
+fn take_presence(config: &Config) -> Result<Option<Presence>, SubcommandError> {
+    let path = presence::guard_path(&config.run_dir, &config.cluster, &config.name);
+    match Presence::take(&path) {
+        Ok(presence) => Ok(Some(presence)),
+        Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
+            // A killed predecessor may be stuck on a disk with the lock, or have just exited. Let systemd retry.
+            let holder_is_exiting = presence::holder(&path).is_none_or(is_dying);
+            let exit = if holder_is_exiting { Exit::No } else { Exit::Refused };
+            let problem = format!("another guard is already running for this server: {error}");
+            Err(SubcommandError::new(exit, problem))
+        }
+        // Fencing works without the file.
+        Err(error) => {
+            warn!(
+                event = "presence", %error,
+                "cannot use the guard's state file; the agent will report the guard as missing"
+            );
+            Ok(None)
+        }
+    }
+}
+
+/// Whether an agent runs on this host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum AgentStatus {
+    Running { pid: u32 },
+    Missing,
 }
 
 /// Which pages are resident in memory.
@@ -138,8 +150,8 @@ struct Guard {
     /// When the fencing connections were last checked.
     last_keepalive: Moment,
     footprint: Footprint,
-    /// The agent's pid as last logged.
-    agent: Option<Option<u32>>,
+    /// The agent's status as last logged. `None` before the first log line.
+    logged_agent: Option<AgentStatus>,
     /// When the agent was last looked for.
     agent_checked: Moment,
     /// Until this time, a missing agent is presumed to be starting.
@@ -160,6 +172,7 @@ impl Guard {
             .unwrap_or_default();
         let mut fence = mysqld::fence(config, mysqld::watch_process(config));
         fence.set_kill_connections(config.fencing.kill_connections);
+
         Self {
             config: config.clone(),
             files: Files::new(config, &boot_id),
@@ -179,7 +192,7 @@ impl Guard {
             silent_since: None,
             last_keepalive: Moment(0),
             footprint: Footprint::Start,
-            agent: None,
+            logged_agent: None,
             agent_checked: Moment(0),
             agent_due: clock::now() + AGENT_START,
             hook: None,
@@ -206,48 +219,59 @@ impl Guard {
                 self.footprint = Footprint::Start;
                 RETRY_DELAY
             }
-            Action::Wait(start) => {
+            Action::Wait(fence_at) => {
                 self.log_decision(&verdict, answer.as_ref());
-                // The timeouts in `keep_open` assume the lease just read, but a lease shrinks when a pause ends.
-                let fence_due = self.files.fence_due();
-                tokio::select! {
-                    () = self.keep_open(start, answer.as_ref()) => {}
-                    () = fence_due, if start.is_some() => {}
-                }
-                let until = start.and_then(|_| self.files.lease()?.until);
-                let remaining = until.map(|until| (until - self.files.budget).until(clock::now()));
-                remaining.map_or(POLL_INTERVAL, |remaining| {
-                    remaining.clamp(Duration::from_millis(1), POLL_INTERVAL)
-                })
+                self.stay_ready(fence_at, answer.as_ref()).await
             }
             Action::Query => POLL_INTERVAL,
         };
+
         self.write_report();
         self.check_agent();
         self.notifier.cycle_completed(clock::now());
         pause
     }
 
-    /// Decides the next action. Reads the file before the clock, so a pause in between can only age the lease.
-    async fn decide(&mut self) -> (Verdict, Option<Answer>) {
-        let lease = self.files.lease();
-        let mut inputs = GuardInputs {
-            lease,
-            marker: Marker::Unknown,
-            answer: None,
-            observe: self.observe,
-            budget: self.files.budget,
+    /// Maintains the fencing connections while no fence is due, and returns how long to sleep. `fence_at` is when
+    /// fencing for lease expiry begins, or `None` without a lease.
+    async fn stay_ready(&mut self, fence_at: Option<Moment>, answer: Option<&Answer>) -> Duration {
+        let has_lease = fence_at.is_some();
+
+        // The timeouts in `keep_open` assume the lease just read, but a lease shrinks when a pause ends.
+        let fence_due = self.files.fence_due();
+        tokio::select! {
+            () = self.keep_open(fence_at, answer) => {}
+            () = fence_due, if has_lease => {}
+        }
+
+        if !has_lease {
+            return POLL_INTERVAL;
+        }
+        let Some(deadline) = self.files.lease().and_then(|lease| lease.until) else {
+            return POLL_INTERVAL;
         };
+        let time_before_fence = (deadline - self.files.budget).until(clock::now());
+        time_before_fence.clamp(Duration::from_millis(1), POLL_INTERVAL)
+    }
+
+    /// Decides the next action from the lease, then if necessary from the marker, and then from a probe. Also returns
+    /// the probe's answer, if there was a probe.
+    ///
+    /// Reads the lease file before the clock, so a pause in between can only age the lease.
+    async fn decide(&mut self) -> (Verdict, Option<Answer>) {
+        let mut inputs = self.inputs_from_lease_file();
         let verdict = step(&mut self.state, &inputs, clock::now());
         if matches!(verdict.action, Action::Wait(_)) {
             return (verdict, None);
         }
+
         // A fence may follow, so check that the server is managed.
         inputs.marker = self.files.marker().await;
         let verdict = step(&mut self.state, &inputs, clock::now());
         if verdict.action != Action::Query {
             return (verdict, None);
         }
+
         let answer = self.probe(PROBE_TIMEOUT).await;
         // The agent may have acquired a lease during the probe.
         inputs.lease = match answer {
@@ -255,7 +279,20 @@ impl Guard {
             _ => self.files.lease(),
         };
         inputs.answer = Some(answer.clone());
-        (step(&mut self.state, &inputs, clock::now()), Some(answer))
+        let verdict = step(&mut self.state, &inputs, clock::now());
+        (verdict, Some(answer))
+    }
+
+    /// Rereads the lease file, and returns inputs that have neither the marker nor a probe's answer yet.
+    fn inputs_from_lease_file(&mut self) -> GuardInputs {
+        let lease = self.files.lease();
+        GuardInputs {
+            lease,
+            marker: Marker::Unknown,
+            answer: None,
+            observe: self.observe,
+            budget: self.files.budget,
+        }
     }
 
     /// Trims and locks memory after startup, a reload or a fence.
@@ -263,6 +300,7 @@ impl Guard {
         if self.footprint != Footprint::Start {
             return;
         }
+
         self.footprint = Footprint::Settled;
         if let Err(error) = memory::settle() {
             let warning = Message::new("cannot lock the guard's memory; fencing may be slow under memory pressure")
@@ -271,6 +309,7 @@ impl Guard {
         }
     }
 
+    /// Asks the server whether it is writable, and tracks since when it has not answered.
     async fn probe(&mut self, limit: Duration) -> Answer {
         let silent_since = self.silent_since.take();
         match self.fence.read_state(limit).await {
@@ -282,53 +321,70 @@ impl Guard {
             // During shutdown mysqld refuses connections but still completes commits. It is down only once it exits.
             Err(MysqlError::Refused { .. }) if !self.fence.process_is_alive() => Answer::Down,
             Err(error) => {
-                self.silent_since = error.is_unanswered().then(|| silent_since.unwrap_or_else(clock::now));
+                if error.is_unanswered() {
+                    self.silent_since = Some(silent_since.unwrap_or_else(clock::now));
+                }
                 Answer::Unresponsive(error.message())
             }
         }
     }
 
     /// Keeps the fencing connections open and learns the server's UUID before a fence needs them.
-    async fn keep_open(&mut self, start: Option<Moment>, known_answer: Option<&Answer>) {
+    async fn keep_open(&mut self, fence_at: Option<Moment>, known_answer: Option<&Answer>) {
         let now = clock::now();
-        let remaining = start.map_or(Duration::MAX, |start| start.until(now));
+        if now.since(self.last_keepalive) < KEEPALIVE {
+            return;
+        }
+
         // Observe mode must only read, and the rehearsal includes a `KILL`.
         let should_rehearse = self.footprint == Footprint::Settled && !self.observe;
-        // Timeouts to allow for: the probe, two for the pings, and five for a rehearsal.
-        let uses = if should_rehearse { 8 } else { 3 };
-        let Some(limit) = keepalive_timeout(remaining, uses).filter(|_| now.since(self.last_keepalive) >= KEEPALIVE)
-        else {
+        let timeouts = if should_rehearse {
+            KEEPALIVE_TIMEOUTS + REHEARSAL_TIMEOUTS
+        } else {
+            KEEPALIVE_TIMEOUTS
+        };
+        let time_before_fence = fence_at.map_or(Duration::MAX, |fence_at| fence_at.until(now));
+        let Some(limit) = keepalive_timeout(time_before_fence, timeouts) else {
             return;
         };
         self.last_keepalive = now;
+
         let answer = match known_answer {
             Some(answer) => answer.clone(),
             None => self.probe(limit).await,
         };
-        let unreachable = matches!(answer, Answer::Down | Answer::Unresponsive(_));
-        let (lease, answer) = (self.files.lease(), Some(answer));
-        let inputs = GuardInputs {
-            lease,
-            marker: Marker::Unknown,
-            answer,
-            observe: self.observe,
-            budget: self.files.budget,
-        };
+        let is_unreachable = matches!(answer, Answer::Down | Answer::Unresponsive(_));
+
         // Only update the state. The next cycle decides.
+        let mut inputs = self.inputs_from_lease_file();
+        inputs.answer = Some(answer);
         let _ = step(&mut self.state, &inputs, clock::now());
-        if !unreachable {
-            self.fence.set_has_lease(start.is_some() && !self.observe);
-            // The next attempt reopens a failed connection.
-            let open = self.fence.keep_open(limit).await.is_ok();
-            if open && should_rehearse && self.fence.rehearse(limit).await.is_ok() {
-                // Also preload the rest of the fencing path: a background read and a log line.
-                let _ = self.files.marker().await;
-                info!(event = "rehearsed", "preloaded the fencing code");
-                self.footprint = Footprint::Rehearsed;
-            }
+        if is_unreachable {
+            return;
+        }
+
+        self.fence.set_has_lease(fence_at.is_some() && !self.observe);
+        // The next attempt reopens a failed connection.
+        let is_open = self.fence.keep_open(limit).await.is_ok();
+        if is_open && should_rehearse {
+            self.rehearse(limit).await;
         }
     }
 
+    /// Runs the code of a fence without fencing, so that its pages are in memory when a real fence needs them.
+    async fn rehearse(&mut self, limit: Duration) {
+        if self.fence.rehearse(limit).await.is_err() {
+            return;
+        }
+
+        // Also preload the rest of the fencing path: a background read and a log line.
+        let _ = self.files.marker().await;
+        info!(event = "rehearsed", "preloaded the fencing code");
+        self.footprint = Footprint::Rehearsed;
+    }
+
+    /// Fences the server, and tells the agent, the hook and the log. `lease` is the lease that was not renewed, or
+    /// `None` if the server is writable without one.
     async fn run_fence(
         &mut self,
         verdict: &Verdict,
@@ -342,22 +398,12 @@ impl Guard {
             Reason::WritableWithoutLease
         };
         let started = clock::now();
+
         // Report first, so that the agent does not mistake a partial fence for a manual change or a finished one.
         self.state.fence_begins(reason, started + within);
         self.write_report();
-        // A former primary's expired deadline stays in the file until its agent removes it.
-        let was_primary = lease.is_some() || self.files.lease().is_some_and(|lease| lease.until.is_some());
-        self.fence.set_if_undone(if was_primary {
-            IfUndone::Escalate
-        } else {
-            IfUndone::Repeat
-        });
-        let files = &self.files;
-        // The guard cannot know of a successor, so only the agent kills a contained server.
-        let report = self
-            .fence
-            .escalate(within, IfBlocked::Contain, || !files.is_lease_renewed(clock::now()))
-            .await;
+
+        let report = self.escalate(within, reason).await;
         let result = match &report.fenced {
             Fenced::ReadOnly | Fenced::Dead if report.fence_step.is_none() => FenceResult::NothingToDo,
             Fenced::ReadOnly | Fenced::Dead => FenceResult::Fenced,
@@ -365,45 +411,74 @@ impl Guard {
             Fenced::Withdrawn => FenceResult::Withdrawn,
             Fenced::Failed(_) => FenceResult::Failed,
         };
+
         let was_contained = self.state.contained;
         self.state.fence_ended(result, lease, clock::now());
         if was_contained && self.state.contained {
+            // This fence has only confirmed a containment that is already reported.
             return;
         }
+
         if let Some(incarnation) = &report.killed {
             self.killed.write_in_background(clock::now());
             self.state.killed(incarnation.in_boot(&self.boot_id), clock::now());
         }
+
         // Without the report, the agent would assume that an operator set read-only.
         let reported = self.write_report() && self.files.has_same_name();
         if !reported && report.unmarked {
             self.fence.mark().await;
         }
+
         // At lease expiry, run the hook even if a remote fence came first. The local agent is usually down.
         let has_acted = matches!(result, FenceResult::Fenced | FenceResult::Contained);
-        if !was_contained && (has_acted || (result == FenceResult::NothingToDo && reason == Reason::LeaseLost)) {
+        let expired_while_fenced = result == FenceResult::NothingToDo && reason == Reason::LeaseLost;
+        if !was_contained && (has_acted || expired_while_fenced) {
             self.start_hook(reason);
         }
+
         self.log_fence(verdict, reason, &report, clock::now().since(started), answer);
+    }
+
+    /// Runs the fencing escalation, which stops early if the agent renews the lease.
+    async fn escalate(&mut self, within: Duration, reason: Reason) -> Report {
+        // A former primary's expired deadline stays in the file until its agent removes it.
+        let was_primary = reason == Reason::LeaseLost || self.files.lease().is_some_and(|lease| lease.until.is_some());
+        let if_undone = if was_primary {
+            IfUndone::Escalate
+        } else {
+            IfUndone::Repeat
+        };
+        self.fence.set_if_undone(if_undone);
+
+        let is_still_needed = || !self.files.is_lease_renewed(clock::now());
+        // The guard cannot know of a successor, so only the agent kills a contained server.
+        self.fence.escalate(within, IfBlocked::Contain, is_still_needed).await
     }
 
     /// Starts `hooks.fenced` in the background unless it is running. A fence may repeat many times per second. If the
     /// agent is up, both run the hook.
     fn start_hook(&mut self, reason: Reason) {
+        let is_running = self.hook.as_ref().is_some_and(|task| !task.is_finished());
+        if is_running {
+            return;
+        }
         let config = &self.config;
-        let is_idle = self.hook.as_ref().is_none_or(|running| running.is_finished());
-        let Some(CommandLine(argv)) = config.hooks.fenced.clone().filter(|_| is_idle) else {
+        let Some(CommandLine(argv)) = config.hooks.fenced.clone() else {
             return;
         };
+
         let call = Call::without_topology(Event::Fenced, reason);
         let environment = call.environment(&config.cluster, &config.name).to_vec();
-        let (hidden, limit) = (config.secret_variables(), config.hooks.timeout);
+        let secret_variables = config.secret_variables();
+        let limit = config.hooks.timeout;
+
         self.hook = Some(tokio::spawn(async move {
             let hook = Hook {
                 name: Event::Fenced.name(),
                 argv: &argv,
                 environment,
-                secret_variables: &hidden,
+                secret_variables: &secret_variables,
                 limit,
             };
             // `run` logs the result.
@@ -411,6 +486,7 @@ impl Guard {
         }));
     }
 
+    /// Logs the result of a fence. If the server is now fenced, also reports that to systemd.
     fn log_fence(
         &mut self,
         verdict: &Verdict,
@@ -429,6 +505,7 @@ impl Guard {
             Fenced::Contained => "contained",
             _ => "read-only",
         };
+
         match &report.fenced {
             Fenced::Failed(why) => {
                 error!(event = "fence_failed", %reason, rule, step, ms, %why, details,
@@ -464,6 +541,7 @@ impl Guard {
                 verdict.message
             ),
         }
+
         self.notifier.status(&format!("fenced ({})", verdict.message));
     }
 
@@ -474,6 +552,7 @@ impl Guard {
         if self.written_report == self.state.report {
             return true;
         }
+
         self.written_report.clone_from(&self.state.report);
         let written = presence.write(&self.written_report.text(&self.boot_id));
         if let Err(error) = &written {
@@ -485,21 +564,40 @@ impl Guard {
         written.is_ok()
     }
 
+    /// Logs the verdict and reports it to systemd, if its rule is new or it has become a warning.
     fn log_decision(&mut self, verdict: &Verdict, answer: Option<&Answer>) {
         let rule = verdict.rule.name();
         let may_be_restarting = self
             .silent_since
             .is_some_and(|since| clock::now().since(since) < mysqld::RESTART_TIME);
-        let warns = verdict.is_warning && !may_be_restarting;
-        if self.rule == rule && (self.warned || !warns) {
+        let is_warning = verdict.is_warning && !may_be_restarting;
+        let became_warning = is_warning && !self.warned;
+        if self.rule == rule && !became_warning {
             return;
         }
-        (self.rule, self.warned) = (rule, warns);
+        self.rule = rule;
+        self.warned = is_warning;
+
         self.notifier.status(verdict.message);
         let answer = answer.map(tracing::field::display);
-        match warns {
-            true => warn!(event = "guard", rule, answer, "{}", verdict.message),
-            false => info!(event = "guard", rule, answer, "{}", verdict.message),
+        if is_warning {
+            warn!(event = "guard", rule, answer, "{}", verdict.message);
+        } else {
+            info!(event = "guard", rule, answer, "{}", verdict.message);
+        }
+    }
+
+    /// Logs that the guard stops. Warns only on a primary without an agent, because a running agent gives its own
+    /// warning if the guard stays away.
+    fn log_stop(&self) {
+        let has_lease = self.rule == GuardRule::LeaseValid.name();
+        if has_lease && presence::holder(&self.files.lease_path).is_none() {
+            warn!(
+                event = "stopped",
+                "stopping the guard; nothing on this host fences the primary now"
+            );
+        } else {
+            info!(event = "stopped", "stopping the guard");
         }
     }
 
@@ -510,22 +608,30 @@ impl Guard {
             return;
         }
         self.agent_checked = now;
-        let holder = presence::holder(&self.files.lease_path);
-        if holder.is_some() {
+
+        if let Some(pid) = presence::holder(&self.files.lease_path) {
             self.agent_due = now + AGENT_RESTART;
-        } else {
-            self.remove_commit_delay();
-            if now < self.agent_due {
-                return;
-            }
-        }
-        if self.agent.replace(holder) == Some(holder) {
+            self.log_agent(AgentStatus::Running { pid });
             return;
         }
-        match holder {
-            Some(pid) => info!(event = "agent_present", pid, "the agent is running"),
-            None if self.rule == GuardRule::Unmanaged.name() => {}
-            None => {
+
+        self.remove_commit_delay();
+        if now >= self.agent_due {
+            self.log_agent(AgentStatus::Missing);
+        }
+    }
+
+    /// Logs the agent's status if it has changed.
+    fn log_agent(&mut self, status: AgentStatus) {
+        if self.logged_agent == Some(status) {
+            return;
+        }
+        self.logged_agent = Some(status);
+
+        match status {
+            AgentStatus::Running { pid } => info!(event = "agent_present", pid, "the agent is running"),
+            AgentStatus::Missing if self.rule == GuardRule::Unmanaged.name() => {}
+            AgentStatus::Missing => {
                 let warning =
                     Message::new("the agent is not running; the server will be read-only once it has no lease")
                         .with_hint("systemctl start mysql-ha-agent");
@@ -536,18 +642,13 @@ impl Guard {
 
     /// Removes a delay that flow control has left. Uses its own task and connection, so that no fence waits for it.
     fn remove_commit_delay(&mut self) {
-        if self.observe
-            || self
-                .delay_removal
-                .as_ref()
-                .is_some_and(|running| !running.is_finished())
-        {
+        let is_running = self.delay_removal.as_ref().is_some_and(|task| !task.is_finished());
+        if self.observe || is_running {
             return;
         }
-        let (mut conn, file) = (
-            LazyConnection::new(self.target.clone()),
-            store::commit_delay_floor(&self.config),
-        );
+
+        let mut conn = LazyConnection::new(self.target.clone());
+        let file = store::commit_delay_floor(&self.config);
         self.delay_removal = Some(tokio::spawn(async move {
             if let Err(error) = commit_delay::set(&mut conn, &file, Duration::ZERO).await {
                 debug!(event = "flow_control_failed", %error, "cannot remove the commit delay; retrying");
@@ -555,16 +656,19 @@ impl Guard {
         }));
     }
 
+    /// Tells the agent which secrets the guard has loaded, by their fingerprints.
     fn publish_login(&self, config: &Config) {
         if let Some(presence) = &self.presence {
             presence.write_fingerprints(&fingerprint::of_guard(config));
         }
     }
 
+    /// Applies those keys of `next` that need no restart.
     fn reload(&mut self, next: &Config) {
         self.target = own_target(next);
         self.fence.retarget(&self.target);
         self.publish_login(next);
+
         self.fence.set_kill_connections(next.fencing.kill_connections);
         self.config.hooks.clone_from(&next.hooks);
         self.footprint = Footprint::Start;

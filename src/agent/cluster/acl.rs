@@ -15,7 +15,7 @@ use mysql_ha_core::model::snapshot::ClusterSnapshot;
 const AUDIT_INTERVAL: Duration = Duration::from_secs(30);
 /// An audit reads every node's ACL, and an old cluster has 700 nodes. This keeps it to one request per second.
 const INTERVAL_PER_NODE: Duration = Duration::from_secs(1);
-/// Interval between attempts otherwise.
+/// The interval after a repair or a failure, and while this agent does not run the primary.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Repairs ACLs while the agent `name` runs the primary. Only one agent repairs, so hosts whose
@@ -24,14 +24,26 @@ pub(crate) async fn maintain(name: String, writer: Writer, view: watch::Receiver
     let mut last_problem = None;
     loop {
         sleep(RETRY_INTERVAL).await;
-        let view = view.borrow().clone();
-        if !view.is_usable() || view.topology.record().and_then(|topology| topology.primary.as_ref()) != Some(&name) {
+
+        let snapshot = view.borrow().clone();
+        let primary = snapshot
+            .topology
+            .record()
+            .and_then(|topology| topology.primary.as_ref());
+        if !snapshot.is_usable() || primary != Some(&name) {
             continue;
         }
-        let (problem, pause) = repair(&writer, &view)
-            .await
-            .unwrap_or_else(|why| (Some(why), Duration::ZERO));
-        if let Some(why) = problem.as_ref().filter(|_| problem != last_problem) {
+
+        let AuditResult { problem, next_in } = match repair(&writer, &snapshot).await {
+            Ok(result) => result,
+            Err(why) => AuditResult {
+                problem: Some(why),
+                next_in: Duration::ZERO,
+            },
+        };
+        if problem != last_problem
+            && let Some(why) = &problem
+        {
             warn!(
                 event = "acl_not_repaired",
                 why = why.to_string(),
@@ -39,12 +51,20 @@ pub(crate) async fn maintain(name: String, writer: Writer, view: watch::Receiver
             );
         }
         last_problem = problem;
-        sleep(pause.saturating_sub(RETRY_INTERVAL)).await;
+
+        sleep(next_in.saturating_sub(RETRY_INTERVAL)).await;
     }
 }
 
-/// Returns a problem that only an operator can solve, and the time until the next audit.
-async fn repair(writer: &Writer, view: &ClusterSnapshot) -> Result<(Option<Message>, Duration), Message> {
+struct AuditResult {
+    /// Why some ACLs may still be wrong.
+    problem: Option<Message>,
+    /// The time until the next audit.
+    next_in: Duration,
+}
+
+/// Audits and repairs the ACLs. Only an operator can solve a problem in the result. An error is worth a retry.
+async fn repair(writer: &Writer, view: &ClusterSnapshot) -> Result<AuditResult, Message> {
     let blockers = writer.acl_blockers(view).await?;
     if !blockers.is_empty() {
         let problem = format!(
@@ -53,16 +73,21 @@ async fn repair(writer: &Writer, view: &ClusterSnapshot) -> Result<(Option<Messa
         );
         return Err(problem.into());
     }
+
     let audit = writer.audit_acls().await?;
-    let denied = writer.repair_acls(&audit.wrong, false).await?;
+    let dry_run = false;
+    let denied = writer.repair_acls(&audit.wrong, dry_run).await?;
     let problem = denied
         .first()
         .map(|wrong| Message::new(format!("no ADMIN permission on {}", wrong.node)).with_hint(wrong.admin_hint()));
-    let nodes = audit.wrong.len() - denied.len();
-    if nodes == 0 {
-        return Ok((problem, AUDIT_INTERVAL.max(INTERVAL_PER_NODE * audit.nodes)));
-    }
-    info!(event = "acl_repaired", nodes, "repaired ZooKeeper ACLs");
-    // Others may have added nodes during the repair.
-    Ok((problem, Duration::ZERO))
+
+    let repaired = audit.wrong.len() - denied.len();
+    let next_in = if repaired == 0 {
+        AUDIT_INTERVAL.max(INTERVAL_PER_NODE * audit.nodes)
+    } else {
+        info!(event = "acl_repaired", nodes = repaired, "repaired ZooKeeper ACLs");
+        // Others may have added nodes during the repair.
+        Duration::ZERO
+    };
+    Ok(AuditResult { problem, next_in })
 }

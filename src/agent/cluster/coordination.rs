@@ -27,10 +27,13 @@ use mysql_ha_core::model::records::{HistoryRecord, Mode};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 /// Number of role changes served, as in `history`.
-const HISTORY: usize = 20;
+const HISTORY_LENGTH: usize = 20;
 /// History refresh interval when nothing has changed.
 const HISTORY_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// How many incident and history records can wait to be written.
+const ARCHIVE_QUEUE_CAPACITY: usize = 64;
 
+/// The latest role changes. `None` until they have been read once.
 pub(crate) type History = watch::Receiver<Option<Arc<Vec<HistoryRecord>>>>;
 
 /// The control loop's handles to the ZooKeeper tasks.
@@ -45,7 +48,7 @@ pub struct Coordination {
     /// The latest role changes.
     pub(crate) history: History,
     /// Our node below `agents`.
-    pub(crate) name: Arc<Registration>,
+    pub(crate) registration: Arc<Registration>,
 }
 
 impl Coordination {
@@ -58,22 +61,30 @@ impl Coordination {
         guard: watch::Receiver<Option<bool>>,
         fatal: mpsc::Sender<SubcommandError>,
     ) -> Self {
-        let session_handle = connect(config, true);
+        let keep_session = true;
+        let session_handle = connect(config, keep_session);
         let (viewer, writer) = open_tree(config, &session_handle);
-        let name = Arc::new(Registration::new(writer.clone(), config.name.clone(), clock::now).after(predecessor));
+
+        let registration =
+            Arc::new(Registration::new(writer.clone(), config.name.clone(), clock::now).after(predecessor));
         let instance = shared.config.borrow().instance.clone();
-        let keeper = LeaseKeeper::new(writer.clone(), name.clone(), config.name.clone(), instance, clock::now);
+        let keeper = LeaseKeeper::new(
+            writer.clone(),
+            registration.clone(),
+            config.name.clone(),
+            instance,
+            clock::now,
+        );
         let keeper = Arc::new(keeper);
+
         let (renew, publish_now) = mpsc::channel(1);
-        let (archive, archive_queue) = mpsc::channel(64);
-        let (history_sender, history) = watch::channel(None);
         let renewals = RenewalTask {
             shared: shared.clone(),
             keeper: keeper.clone(),
-            name: name.clone(),
+            registration: registration.clone(),
             writer: writer.clone(),
             snapshot: viewer.view(),
-            session: 0,
+            registered_session: 0,
             registration_error: None,
             missing_since: None,
             guard,
@@ -81,8 +92,12 @@ impl Coordination {
             fatal: fatal.clone(),
         };
         tokio::spawn(renewals.run());
+
+        let (archive, archive_queue) = mpsc::channel(ARCHIVE_QUEUE_CAPACITY);
         tokio::spawn(write_archive_records(writer.clone(), archive_queue));
+        let (history_sender, history) = watch::channel(None);
         tokio::spawn(cache_history(writer.clone(), viewer.view(), history_sender));
+
         if config.failover.mode != Mode::Observe {
             tokio::spawn(prune(session_handle.clone(), writer.clone()));
             if config.zookeeper.auth().is_some() {
@@ -90,6 +105,7 @@ impl Coordination {
             }
         }
         tokio::spawn(watch_timing(session_handle, config.clone(), fatal));
+
         let executor = ZookeeperExecutor {
             busy: BusyFlag::default(),
             keeper,
@@ -102,7 +118,7 @@ impl Coordination {
             archive,
             renew,
             history,
-            name,
+            registration,
         }
     }
 }
@@ -110,10 +126,9 @@ impl Coordination {
 /// Starts watching the cluster's tree.
 pub(crate) fn open_tree(config: &Config, session_handle: &SessionHandle) -> (Viewer, Writer) {
     let tree = Tree::new(&config.zookeeper.root, &config.cluster);
-    (
-        watch_cluster(session_handle, tree.clone(), clock::now),
-        Writer::new(session_handle, tree),
-    )
+    let viewer = watch_cluster(session_handle, tree.clone(), clock::now);
+    let writer = Writer::new(session_handle, tree);
+    (viewer, writer)
 }
 
 /// Starts connecting to the configured ensemble in the background. Set `keep_session` if the session must outlive
@@ -140,6 +155,7 @@ pub(crate) fn logins(config: &Config) -> Vec<Auth> {
         Readers::World => session::Readers::World,
         Readers::Digests(digests) => session::Readers::Digest(digests.clone()),
     };
+
     auth.passwords()
         .map(|password| Auth {
             user: auth.user.clone(),
@@ -166,25 +182,26 @@ async fn prune(session_handle: SessionHandle, writer: Writer) {
             ?pruned,
             "removed the oldest incidents and role changes"
         );
-        sleep(if pruned == Ok(0) {
-            PRUNE_INTERVAL
-        } else {
-            PRUNE_BATCH_INTERVAL
-        })
-        .await;
+
+        let interval = match pruned {
+            Ok(0) => PRUNE_INTERVAL,
+            Ok(_) | Err(_) => PRUNE_BATCH_INTERVAL,
+        };
+        sleep(interval).await;
     }
 }
 
 /// Checks the lease timing against the granted session timeout, at startup and after each reconnection.
+/// A timeout that is too short stops the agent at startup, and is only logged later.
 async fn watch_timing(session_handle: SessionHandle, config: Config, fatal: mpsc::Sender<SubcommandError>) {
     let mut changes = session_handle.changes();
-    let mut first = true;
+    let mut is_first_session = true;
     loop {
         if let Ok(granted) = session_handle.live().map(|live| live.granted) {
             let timing = config.timing(granted);
             match timing.check() {
                 Ok(()) => {}
-                Err(error) if first => {
+                Err(error) if is_first_session => {
                     let context = format!("ZooKeeper granted a session timeout of {:.1} s", granted.as_secs_f64());
                     let _ = fatal.send(usage(error.message().context(context))).await;
                     return;
@@ -193,8 +210,9 @@ async fn watch_timing(session_handle: SessionHandle, config: Config, fatal: mpsc
                     error!(event = "timing", %error, "ZooKeeper now grants a session timeout that is too short")
                 }
             }
-            first = false;
+            is_first_session = false;
         }
+
         if changes.changed().await.is_err() {
             return;
         }
@@ -207,40 +225,49 @@ async fn cache_history(
     mut snapshot: watch::Receiver<Arc<ClusterSnapshot>>,
     history_sender: watch::Sender<Option<Arc<Vec<HistoryRecord>>>>,
 ) {
-    let primary_epoch = |snapshot: &ClusterSnapshot| {
-        let topology = snapshot
-            .topology
-            .record()
-            .filter(|topology| topology.primary.is_some())?;
-        Some(topology.epoch)
-    };
     let mut retry_delay = Duration::ZERO;
     loop {
         let epoch = primary_epoch(&snapshot.borrow_and_update());
-        match writer.history(HISTORY).await {
+        match writer.history(HISTORY_LENGTH).await {
             Ok(records) => drop(history_sender.send_replace(Some(Arc::new(records)))),
             Err(why) => debug!(why = why.to_string(), "cannot read the history"),
         }
+
         // The history record is written shortly after the role change becomes visible.
         sleep(Duration::from_secs(1)).await;
-        let newest = history_sender
-            .borrow()
-            .as_ref()
-            .and_then(|records| records.last().map(|record| record.epoch));
-        let stale = history_sender.borrow().is_none() || (epoch.is_some_and(|epoch| epoch > 1) && newest != epoch);
-        // Back off, because a record that the primary could not write never appears.
-        retry_delay = if stale {
-            retry_delay * 2 + Duration::from_secs(1)
-        } else {
-            Duration::ZERO
+        let is_stale = match history_sender.borrow().as_deref() {
+            Some(records) => lacks_promotion(records, epoch),
+            None => true,
         };
-        retry_delay = retry_delay.min(HISTORY_REFRESH_INTERVAL);
-        let delay = if stale { retry_delay } else { HISTORY_REFRESH_INTERVAL };
-        if timeout(delay, snapshot.wait_for(|snapshot| primary_epoch(snapshot) != epoch))
-            .await
-            .is_ok()
-        {
+
+        let delay = if is_stale {
+            // Back off, because a record that the primary could not write never appears.
+            retry_delay = (retry_delay * 2 + Duration::from_secs(1)).min(HISTORY_REFRESH_INTERVAL);
+            retry_delay
+        } else {
+            retry_delay = Duration::ZERO;
+            HISTORY_REFRESH_INTERVAL
+        };
+
+        let primary_changed = snapshot.wait_for(|snapshot| primary_epoch(snapshot) != epoch);
+        if timeout(delay, primary_changed).await.is_ok() {
             retry_delay = Duration::ZERO;
         }
     }
+}
+
+/// Returns the epoch of the current primary, or `None` if there is no primary.
+fn primary_epoch(snapshot: &ClusterSnapshot) -> Option<u64> {
+    match snapshot.topology.record() {
+        Some(topology) if topology.primary.is_some() => Some(topology.epoch),
+        _ => None,
+    }
+}
+
+/// Returns whether `records` should end with the promotion that began `epoch`, but do not. No record is expected for
+/// the first epoch.
+fn lacks_promotion(records: &[HistoryRecord], epoch: Option<u64>) -> bool {
+    let expects_record = epoch.is_some_and(|epoch| epoch > 1);
+    let newest_epoch = records.last().map(|record| record.epoch);
+    expects_record && newest_epoch != epoch
 }

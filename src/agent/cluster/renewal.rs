@@ -3,6 +3,8 @@
 //! Each renewal transaction includes the server's observation, so an idle agent writes once per
 //! `zookeeper.renew_interval`. An agent without a lease publishes its observation at the same rate.
 
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tokio::sync::{mpsc, watch};
@@ -37,7 +39,7 @@ pub struct RenewalTask {
     pub shared: Shared,
     pub keeper: Arc<LeaseKeeper>,
     /// Our node below `agents`.
-    pub name: Arc<Registration>,
+    pub registration: Arc<Registration>,
     /// The latest ZooKeeper snapshot. The agent must register again in each new session.
     pub snapshot: watch::Receiver<Arc<ClusterSnapshot>>,
     /// Creates the directories.
@@ -45,7 +47,7 @@ pub struct RenewalTask {
     /// Stops the agent if another agent has its name.
     pub fatal: mpsc::Sender<SubcommandError>,
     /// The session in which the agent last registered.
-    pub session: i64,
+    pub registered_session: i64,
     /// The last registration error that was logged.
     pub registration_error: Option<Message>,
     /// Since when the agent's node has existed but been missing from the snapshot.
@@ -57,7 +59,7 @@ pub struct RenewalTask {
 }
 
 impl RenewalTask {
-    /// Runs until the program ends.
+    /// Renews or publishes whenever the schedule says so, until the program ends.
     pub async fn run(mut self) {
         let mut schedule = Schedule::new(self.shared.config.borrow().renew_interval, now());
         loop {
@@ -69,6 +71,7 @@ impl RenewalTask {
                 }
                 continue;
             }
+
             tokio::select! {
                 id = new_session(self.snapshot.clone(), schedule.session()) => schedule.on_session(id),
                 () = sleep(schedule.deadline().until(now())) => {}
@@ -77,6 +80,7 @@ impl RenewalTask {
         }
     }
 
+    /// Builds the record that this agent publishes in `agents/<name>`.
     fn record(&self) -> AgentRecord {
         let decision = self.shared.decision.borrow().clone();
         let record = agent_record(
@@ -97,14 +101,25 @@ impl RenewalTask {
         let Session::Connected { id, .. } = self.snapshot.borrow().session else {
             return;
         };
-        if id == self.session {
+        if id == self.registered_session {
             return;
         }
+
         if let Err(why) = self.writer.prepare().await {
             return self.log_registration_failure(why);
         }
-        match self.name.claim(record, true, &mut self.snapshot).await {
-            Ok(()) => (self.session, self.registration_error) = (id, None),
+
+        // This process has locked `state_dir`.
+        let predecessor_is_dead = true;
+        match self
+            .registration
+            .claim(record, predecessor_is_dead, &mut self.snapshot)
+            .await
+        {
+            Ok(()) => {
+                self.registered_session = id;
+                self.registration_error = None;
+            }
             Err(error @ RegistrationError::Taken { .. }) => {
                 let _ = self.fatal.send(SubcommandError::new(Exit::Refused, error)).await;
             }
@@ -128,19 +143,25 @@ impl RenewalTask {
     /// Detects a stale ZooKeeper server: the leader accepts writes to our node, but reads do not show it. Decisions
     /// could otherwise stall forever ([`crate::zookeeper::session::SessionHandle::report_inconsistency`]).
     fn verify_registration(&mut self) {
-        let (grace, name) = {
-            let node = self.shared.config.borrow();
-            (node.op_timeout + node.renew_interval, node.name.clone())
-        };
+        let config = self.shared.config.borrow().clone();
+        let name = &config.name;
         let snapshot = self.snapshot.borrow().clone();
-        let Session::Connected { id, .. } = snapshot.session else {
+
+        let is_missing = match snapshot.session {
+            Session::Connected { id, .. } if id == self.registered_session => {
+                snapshot.complete && snapshot.agent_in(name, id).is_none()
+            }
+            _ => false,
+        };
+        if !is_missing {
             self.missing_since = None;
             return;
-        };
-        let visible = snapshot.agent_in(&name, id).is_some();
-        if visible || !snapshot.complete || id != self.session {
-            self.missing_since = None;
-        } else if now() >= *self.missing_since.get_or_insert_with(now) + grace {
+        }
+
+        let checked_at = now();
+        let missing_since = *self.missing_since.get_or_insert_with(now);
+        let grace = config.op_timeout + config.renew_interval;
+        if checked_at >= missing_since + grace {
             self.missing_since = None;
             self.writer.suspect_server(&format!(
                 "agents/{name} exists, but is missing on this ZooKeeper server"
@@ -154,36 +175,28 @@ impl RenewalTask {
         self.ensure_registered(&record).await;
 
         let snapshot = self.snapshot.borrow().clone();
-        if self
+        let is_withheld = self
             .shared
             .server
-            .inspect(|server| containment::withholds_renewal(server, &snapshot))
-        {
+            .inspect(|server| containment::withholds_renewal(server, &snapshot));
+        if is_withheld {
             return Renewal::NotDone {
                 why: "the server is fenced, and ZooKeeper cannot be read".into(),
             };
         }
 
         let decision = self.shared.decision.borrow().clone();
-        let topology = self
-            .snapshot
-            .borrow()
-            .topology
-            .present()
-            .map(|node| (node.record.epoch, node.version));
-        let wanted = Wanted {
-            topology,
-            ..decision.as_deref().map_or_else(Wanted::default, Decision::wanted)
-        };
+        let wanted = self.wanted_lease(decision.as_deref());
         let watermark = self.shared.watermark.borrow().clone();
         let renewal = self.keeper.renew(&record, &watermark, wanted).await;
+
         match &renewal {
             Renewal::Renewed { took } => {
                 self.shared.metrics.renewals.observe(took.as_secs_f64());
                 debug!(ms = in_ms(*took), "lease renewed");
             }
             Renewal::NotHeld => {
-                let outcome = self.name.publish(&record).await;
+                let outcome = self.registration.publish(&record).await;
                 debug!(?outcome, "observation published");
             }
             Renewal::OtherSession => info!(
@@ -195,6 +208,16 @@ impl RenewalTask {
             Renewal::NotDone { why } => debug!("lease not renewed: {why}"),
         }
         renewal
+    }
+
+    /// Returns what `decision` asks of the lease, with the epoch and version of the latest `topology`.
+    fn wanted_lease<'a>(&self, decision: Option<&'a Decision>) -> Wanted<'a> {
+        let snapshot = self.snapshot.borrow();
+        let topology = snapshot.topology.present();
+
+        let mut wanted = decision.map(Decision::wanted).unwrap_or_default();
+        wanted.topology = topology.map(|node| (node.record.epoch, node.version));
+        wanted
     }
 }
 
@@ -224,77 +247,91 @@ pub async fn mirror(
     mut file: Option<LeaseFile>,
     forward: watch::Sender<Option<LocalLease>>,
 ) {
-    let mut warned = false;
+    let mut last_write_failed = false;
     let mut written = None;
+
     loop {
         tokio::select! {
             changed = leases.changed() => if changed.is_err() { return },
             // Retry a failed write. After a release, no renewal would.
-            () = sleep(LEASE_FILE_RETRY), if warned => {}
+            () = sleep(LEASE_FILE_RETRY), if last_write_failed => {}
             // An acknowledged heartbeat moves the deadline only while the lease is not being renewed.
             Ok(()) = acknowledged.changed() => {
                 let lease = leases.borrow().clone();
-                if writable_until(lease.as_ref(), *acknowledged.borrow_and_update()) == written {
+                let deadline = writable_until(lease.as_ref(), *acknowledged.borrow_and_update());
+                if deadline == written {
                     continue;
                 }
             }
         }
+
         let lease = leases.borrow_and_update().clone();
-        let is_renewal = lease
-            .as_ref()
-            .zip(forward.borrow().as_ref())
-            .is_some_and(|(new, old)| allows_no_more(new, old));
+        let is_renewal = is_plain_renewal(lease.as_ref(), forward.borrow().as_ref());
         if is_renewal {
             forward.send_replace(lease.clone());
         }
+
         written = writable_until(lease.as_ref(), *acknowledged.borrow_and_update());
-        match file.as_mut().map_or(Ok(()), |file| file.write(written)) {
-            Ok(()) => warned = false,
-            Err(error) if !warned => {
-                warned = true;
+        if let Some(file) = &mut file {
+            let result = file.write(written);
+            if let Err(error) = &result
+                && !last_write_failed
+            {
                 warn!(
                     event = "lease_file", %error,
                     "cannot write the lease file; the guard or a restarted agent will fence the server"
                 );
             }
-            Err(_) => {}
+            last_write_failed = result.is_err();
         }
+
         if !is_renewal {
             forward.send_replace(lease);
         }
     }
 }
 
-fn allows_no_more(new: &LocalLease, old: &LocalLease) -> bool {
+/// Returns whether `new` continues the lease `old`, and permits nothing that `old` did not.
+fn is_plain_renewal(new: Option<&LocalLease>, old: Option<&LocalLease>) -> bool {
+    let Some(new) = new else { return false };
+    let Some(old) = old else { return false };
     new.epoch == old.epoch && new.writes_enabled == old.writes_enabled && new.inherited == old.inherited
 }
 
 /// Periodically checks whether the guard is running, for the agent's record and the log.
-pub async fn watch_guard(path: std::path::PathBuf, guard: watch::Sender<Option<bool>>, server: ServerCell) {
-    let (mut logged, mut was_running) = (None, true);
+pub async fn watch_guard(path: PathBuf, guard: watch::Sender<Option<bool>>, server: ServerCell) {
+    let mut logged = None;
+    let mut was_running = true;
+
     loop {
         let guard_path = path.clone();
-        let read = move || presence::holder(&guard_path).map(|_| presence::fingerprints(&guard_path));
-        let loaded = tokio::task::spawn_blocking(read).await.ok().flatten();
-        let running = loaded.is_some();
-        let loaded = loaded
-            .flatten()
-            .unwrap_or_default()
-            .split_whitespace()
-            .map(str::to_owned)
-            .collect();
-        if server.inspect(|server| server.guard_fingerprints != loaded) {
-            server.update(|server| server.guard_fingerprints = loaded);
+        let read = tokio::task::spawn_blocking(move || running_guard_fingerprints(&guard_path));
+        let fingerprints = read.await.ok().flatten();
+        let is_running = fingerprints.is_some();
+
+        let fingerprints = fingerprints.unwrap_or_default();
+        if server.inspect(|server| server.guard_fingerprints != fingerprints) {
+            server.update(|server| server.guard_fingerprints = fingerprints);
         }
-        guard.send_replace(Some(running));
+        guard.send_replace(Some(is_running));
+
         // Warn only after two misses, because agent and guard start together at boot and after an upgrade.
-        let certain = running || !was_running;
-        was_running = running;
-        if certain && logged.replace(running) != Some(running) {
-            log_guard_state(running);
+        let is_first_miss = was_running && !is_running;
+        was_running = is_running;
+        if !is_first_miss && logged != Some(is_running) {
+            logged = Some(is_running);
+            log_guard_state(is_running);
         }
+
         sleep(GUARD_CHECK_INTERVAL).await;
     }
+}
+
+/// Returns the fingerprints of the secrets that the guard has loaded, or `None` if no guard is running.
+fn running_guard_fingerprints(path: &Path) -> Option<BTreeSet<String>> {
+    let _guard_pid = presence::holder(path)?;
+    let line = presence::fingerprints(path).unwrap_or_default();
+    Some(line.split_whitespace().map(str::to_owned).collect())
 }
 
 fn log_guard_state(running: bool) {

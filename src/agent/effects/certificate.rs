@@ -17,9 +17,20 @@ use mysql_ha_core::model::server::Health;
 const INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Runs until the program ends. `configs` changes with each rotation of secrets.
+/// The result of one check of mysqld's certificate.
+struct CertificateStatus {
+    /// The Unix time at which the certificate expires, if known.
+    expiry: Option<u64>,
+    /// What is wrong, if anything.
+    report: Option<CertificateReport>,
+}
+
+/// Checks the certificate periodically until the program ends. `configs` changes with each rotation of secrets.
 pub(crate) async fn watch_certificate(ctx: TaskContext, configs: watch::Receiver<Config>) {
-    let (mut conn, mut renewal, mut incarnation) = (LazyConnection::new(ctx.target.clone()), Renewal::default(), None);
+    let mut conn = LazyConnection::new(ctx.target.clone());
+    let mut renewal = Renewal::default();
+    let mut last_incarnation = None;
+
     loop {
         let is_healthy = ctx
             .shared
@@ -29,32 +40,41 @@ pub(crate) async fn watch_certificate(ctx: TaskContext, configs: watch::Receiver
             sleep(ctx.config.heartbeat.interval).await;
             continue;
         }
-        if incarnation.replace(ctx.incarnation()) != incarnation {
+
+        let incarnation = Some(ctx.incarnation());
+        if incarnation != last_incarnation {
+            last_incarnation = incarnation;
             renewal = Renewal::default();
         }
+
         let config = configs.borrow().clone();
-        let (expiry, report) = examine(&mut conn, &mut renewal, &config).await;
-        let before = ctx.shared.server.update(|server| {
+        let CertificateStatus { expiry, report } = examine(&mut conn, &mut renewal, &config).await;
+        let previous_report = ctx.shared.server.update(|server| {
             server.certificate_expiry = expiry;
             std::mem::replace(&mut server.certificate, report.clone())
         });
-        if let Some(report) = report.filter(|report| Some(report) != before.as_ref()) {
+        if report != previous_report
+            && let Some(report) = report
+        {
             warn!(event = "certificate", "{}", report.why);
         }
+
         sleep(INTERVAL).await;
     }
 }
 
-/// Loads changed files. Returns the Unix time of the expiry, and what is wrong.
-async fn examine(
-    conn: &mut LazyConnection,
-    renewal: &mut Renewal,
-    config: &Config,
-) -> (Option<u64>, Option<CertificateReport>) {
-    let (mut loaded, mut refusal) = (Loaded::read(conn, TIMEOUT).await, None);
-    if let Some(before) = loaded.as_ref().filter(|_| config.failover.mode != Mode::Observe) {
-        let (trusted, host) = (conn.target().tls(), &config.mysql.advertise.host);
-        match renewal.step(conn, before, trusted, host, TIMEOUT).await {
+/// Has mysqld load changed TLS files, except in `observe` mode, and returns the status of the certificate it then uses.
+async fn examine(conn: &mut LazyConnection, renewal: &mut Renewal, config: &Config) -> CertificateStatus {
+    let mut loaded = Loaded::read(conn, TIMEOUT).await;
+    let mut reload_error = None;
+
+    if config.failover.mode != Mode::Observe
+        && let Some(current) = &loaded
+    {
+        let trusted = conn.target().tls();
+        let host = &config.mysql.advertise.host;
+        let has_reloaded = renewal.step(conn, current, trusted, host, TIMEOUT).await;
+        match has_reloaded {
             Ok(true) => {
                 info!(
                     event = "certificate_reloaded",
@@ -62,17 +82,20 @@ async fn examine(
                 );
                 loaded = Loaded::read(conn, TIMEOUT).await;
             }
-            result => refusal = result.err(),
+            Ok(false) => {}
+            Err(why) => reload_error = Some(why),
         }
     }
-    let (now, expiry) = (jiff::Timestamp::now().as_second(), loaded.as_ref().map(Loaded::expiry));
-    let finding = Message::merge(loaded.and_then(|loaded| loaded.overdue(now)).into_iter().chain(refusal));
-    let blocks_members = expiry.is_some_and(|expiry| expiry < now) && config.mysql.tls().is_some();
-    (
-        expiry.map(i64::unsigned_abs),
-        finding.map(|finding| CertificateReport {
-            why: finding,
-            blocks_members,
-        }),
-    )
+
+    let now = jiff::Timestamp::now().as_second();
+    let expiry = loaded.as_ref().map(Loaded::expiry);
+    let has_expired = expiry.is_some_and(|expiry| expiry < now);
+    let blocks_members = has_expired && config.mysql.tls().is_some();
+
+    let overdue = loaded.and_then(|loaded| loaded.overdue(now));
+    let problem = Message::merge([overdue, reload_error].into_iter().flatten());
+    CertificateStatus {
+        expiry: expiry.map(i64::unsigned_abs),
+        report: problem.map(|why| CertificateReport { why, blocks_members }),
+    }
 }

@@ -1,4 +1,4 @@
-//! Watches whether clients can connect, and lets the replicas into a server that its waiting commits have filled.
+//! Watches whether clients can connect. If waiting commits use up all connections, frees some for the replicas.
 //!
 //! This has its own task, and a connection that is open before the server is full.
 
@@ -14,10 +14,10 @@ use mysql_ha_core::model::server::Server;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs until the program ends.
+/// Samples the connection counts, and admits replicas when necessary, until the program ends.
 pub(crate) async fn watch_connections(ctx: TaskContext) {
     let mut conn = LazyConnection::new(ctx.target.clone());
-    let mut refused = None;
+    let mut last_refused_count = None;
     let mut was_admitting = false;
 
     loop {
@@ -26,12 +26,12 @@ pub(crate) async fn watch_connections(ctx: TaskContext) {
             continue;
         };
 
-        let has_refused = refused
-            .replace(connections.refused)
-            .is_some_and(|before| connections.refused > before);
+        let has_refused = last_refused_count.is_some_and(|before| connections.refused > before);
+        last_refused_count = Some(connections.refused);
+        let rejects_clients = has_refused || connections.is_full();
         ctx.shared
             .server
-            .update(|server| server.service.connections.record(has_refused || connections.is_full()));
+            .update(|server| server.service.connections.record(rejects_clients));
 
         let is_admitting = connections.is_nearly_full() && ctx.shared.server.inspect(Server::needs_replicas);
         if is_admitting && !was_admitting {
@@ -51,6 +51,7 @@ pub(crate) async fn watch_connections(ctx: TaskContext) {
     }
 }
 
+/// Returns the connection counts, or `None` if the server is not up or the query fails.
 async fn read(ctx: &TaskContext, conn: &mut LazyConnection) -> Option<Connections> {
     // More failed logins could get the account locked.
     if ctx.shared.server.inspect(|server| !server.health.is_up()) {

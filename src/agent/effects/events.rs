@@ -15,38 +15,54 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Retry delay. A failure usually means that the commit is waiting for an acknowledgement.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// Runs until the program ends. This is a separate task because its writes can block like any commit.
-pub(crate) async fn record_disabled_events(
-    TaskContext {
-        config, shared, target, ..
-    }: TaskContext,
-) {
-    let schema = &config.heartbeat.schema;
-    let mut conn = LazyConnection::new(target.clone());
-    let (mut already_waited, mut refused) = (false, false);
+/// The progress in enabling the events that a promotion has left disabled.
+#[derive(Clone, Copy, PartialEq)]
+enum Phase {
+    /// No such events are known.
+    Idle,
+    /// The promotion has had its time, so this task enables them.
+    Enabling,
+    /// Another attempt would not help. A refusal is reported once, and an operator must resolve it.
+    NotRetrying,
+}
+
+/// Records and enables scheduled events until the program ends. This is a separate task because its writes can block
+/// like any commit.
+pub(crate) async fn record_disabled_events(ctx: TaskContext) {
+    let schema = &ctx.config.heartbeat.schema;
+    let mut conn = LazyConnection::new(ctx.target.clone());
+    let mut phase = Phase::Idle;
+
     loop {
         sleep(POLL_INTERVAL).await;
-        let Some(epoch) = shared.heartbeat_epoch() else {
-            (already_waited, refused) = (false, false);
+        let Some(epoch) = ctx.shared.heartbeat_epoch() else {
+            phase = Phase::Idle;
             continue;
         };
-        let remaining = record_disabled(&mut conn, schema, POLL_TIMEOUT).await;
-        let is_pending = remaining == Ok(true) && already_waited && epoch > 1;
-        shared.server.update(|server| server.events_pending = is_pending);
-        match remaining {
-            // The promotion may still be enabling them.
-            Ok(true) if !already_waited => {
-                already_waited = true;
-                sleep(RETRY_DELAY).await;
-            }
-            // Skip an adopted cluster (epoch 1): its events were already disabled, and nobody missed them.
-            Ok(true) if !refused && epoch > 1 => {
-                // Report a refusal once. An operator must resolve it.
-                refused = !enable(target.clone(), schema.clone()).await;
-                sleep(RETRY_DELAY).await;
-            }
-            Ok(true) => {}
-            Ok(false) => (already_waited, refused) = (false, false),
+        // Enable nothing in an adopted cluster (epoch 1): its events were already disabled, and nobody missed them.
+        let was_promoted = epoch > 1;
+
+        let has_events_to_enable = record_disabled(&mut conn, schema, POLL_TIMEOUT).await;
+        let is_pending = has_events_to_enable == Ok(true) && phase != Phase::Idle && was_promoted;
+        ctx.shared.server.update(|server| server.events_pending = is_pending);
+
+        match has_events_to_enable {
+            Ok(false) => phase = Phase::Idle,
+            Ok(true) => match phase {
+                // Wait once, because the promotion may still be enabling them.
+                Phase::Idle => {
+                    phase = Phase::Enabling;
+                    sleep(RETRY_DELAY).await;
+                }
+                Phase::Enabling if was_promoted => {
+                    let should_retry = enable(ctx.target.clone(), schema.clone()).await;
+                    if !should_retry {
+                        phase = Phase::NotRetrying;
+                    }
+                    sleep(RETRY_DELAY).await;
+                }
+                Phase::Enabling | Phase::NotRetrying => {}
+            },
             Err(error) => {
                 debug!(%error, "cannot record which scheduled events are disabled");
                 sleep(RETRY_DELAY).await;

@@ -17,7 +17,7 @@ use crate::mysql::actions::control::{ActionResult, Control, ControlError};
 use crate::mysql::facts::Reading;
 use crate::os::files::presence::{self, BeingStopped, StopFile};
 use crate::os::mysqld::datadir;
-use crate::store;
+use crate::store::{self, StoreError};
 use crate::zookeeper::lease_keeper::LeaseKeeper;
 use crate::zookeeper::viewer::Viewer;
 use crate::zookeeper::writer::{Outcome, Refusal, Writer};
@@ -32,6 +32,11 @@ use mysql_ha_core::model::time::in_ms;
 
 /// Maximum attempts to write an incident or history record.
 const ARCHIVE_ATTEMPTS: u32 = 5;
+/// The delay between those attempts.
+const ARCHIVE_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The pause after a write without a connection. The next step would otherwise repeat the write at once.
+const DISCONNECTED_PAUSE: Duration = Duration::from_millis(50);
 
 /// After this many consecutive rejections, each followed by a full refresh, the ZooKeeper server is presumed stale. An
 /// election causes a few. Permanent rejections with another cause only lead to an occasional change of server.
@@ -73,10 +78,16 @@ pub struct ZookeeperExecutor {
 /// Returns the backoff after `refused` consecutive rejections: zero for the few that an election causes, then doubling
 /// up to 1 s. A permanent rejection (a manually edited node, an ACL) must not flood ZooKeeper.
 fn pause_after(refused: u32) -> Duration {
-    Duration::from_millis(10)
-        .saturating_mul(1 << refused.saturating_sub(3).min(7))
-        .min(Duration::from_secs(1))
-        * u32::from(refused > 3)
+    const WITHOUT_PAUSE: u32 = 3;
+    const MAX_DOUBLINGS: u32 = 7;
+    const BASE_PAUSE: Duration = Duration::from_millis(10);
+    const MAX_PAUSE: Duration = Duration::from_secs(1);
+
+    if refused <= WITHOUT_PAUSE {
+        return Duration::ZERO;
+    }
+    let doublings = (refused - WITHOUT_PAUSE).min(MAX_DOUBLINGS);
+    BASE_PAUSE.saturating_mul(1 << doublings).min(MAX_PAUSE)
 }
 
 impl ZookeeperExecutor {
@@ -85,11 +96,14 @@ impl ZookeeperExecutor {
         tokio::spawn(self.clone().run(write, self.busy.take()));
     }
 
-    async fn run(self, write: Write, taken: BusyGuard) {
+    /// Commits the write and refreshes the snapshot. The executor stays busy until both are done.
+    async fn run(self, write: Write, busy: BusyGuard) {
         let started = now();
         let outcome = self.keeper.commit(&write).await;
         let took = now().since(started);
-        let (purpose, ms) = (write.purpose.name(), in_ms(took));
+        let purpose = write.purpose.name();
+        let ms = in_ms(took);
+
         // A failed refresh marks the view incomplete, so no decision uses it until it is fully reread.
         match &outcome {
             Outcome::Done { .. } => {
@@ -99,6 +113,7 @@ impl ZookeeperExecutor {
                 } else {
                     debug!(event = "written", purpose, ms, "wrote to ZooKeeper");
                 }
+
                 self.refused.store(0, Ordering::Relaxed);
                 let _ = self.viewer.refresh(outcome.touched(&write)).await;
             }
@@ -110,6 +125,7 @@ impl ZookeeperExecutor {
                     _ => info!(event = "rejected", purpose, %path, %why, "{text}"),
                 }
                 let _ = self.viewer.refresh_all().await;
+
                 let refused = self.refused.fetch_add(1, Ordering::Relaxed).saturating_add(1);
                 if refused.is_multiple_of(RECONNECT_AFTER) {
                     self.writer
@@ -128,10 +144,10 @@ impl ZookeeperExecutor {
             }
             Outcome::NotDone { why } => {
                 info!(event = "not_done", purpose, %why, "a ZooKeeper write was not applied");
-                tokio::time::sleep(Duration::from_millis(50)).await; // no connection: the next step would ask again at once
+                tokio::time::sleep(DISCONNECTED_PAUSE).await;
             }
         }
-        drop(taken);
+        drop(busy);
     }
 }
 
@@ -154,7 +170,7 @@ pub(crate) async fn write_archive_records(writer: Writer, mut records: mpsc::Rec
                         "giving up on writing an incident or history record"
                     );
                 }
-                Outcome::Unknown { .. } | Outcome::NotDone { .. } => tokio::time::sleep(Duration::from_secs(1)).await,
+                Outcome::Unknown { .. } | Outcome::NotDone { .. } => tokio::time::sleep(ARCHIVE_RETRY_DELAY).await,
             }
         }
     }
@@ -193,11 +209,9 @@ impl MysqlExecutor {
         let config = &ctx.config;
         let mut control = Control::new(ctx.target.clone(), control_settings(config));
         control.preserve_channel_options(&config.state_dir, ctx.snapshot.clone());
-        let stop_file = Arc::new(StopFile::at(presence::stop_path(
-            &config.run_dir,
-            &config.cluster,
-            &config.name,
-        )));
+
+        let stop_path = presence::stop_path(&config.run_dir, &config.cluster, &config.name);
+        let stop_file = Arc::new(StopFile::at(stop_path));
         Self {
             busy: BusyFlag::default(),
             control: Arc::new(Mutex::new(control)),
@@ -218,101 +232,110 @@ impl MysqlExecutor {
 
     /// Starts an action, which runs once `after` is durable. The executor must be idle.
     pub(crate) fn start(&self, id: ActionId, action: MysqlAction, after: Option<Prerequisite>) {
-        let taken = self.busy.take();
+        let busy = self.busy.take();
         let execution = self
             .ctx
             .shared
             .server
             .update(|server| Execution::start(server, id, action, now()));
-        tokio::spawn(self.clone().run(execution, after, taken));
+        tokio::spawn(self.clone().run(execution, after, busy));
     }
 
-    async fn run(self, execution: Execution, after: Option<Prerequisite>, taken: BusyGuard) {
-        let (action, started) = (execution.action(), now());
+    /// Executes the action, reads the server's state back, and records both. The executor stays busy until then.
+    async fn run(self, execution: Execution, after: Option<Prerequisite>, busy: BusyGuard) {
+        let server = &self.ctx.shared.server;
+        let action = execution.action();
+        let started = now();
+
         let mut control = self.control.lock().await;
-        control.no_ops = self.ctx.shared.server.inspect(no_ops::not_compared);
-        let result = match self.prepare(&mut control, action, after).await {
-            Ok(true) => match self.hold_off_shutdown(action.kind()).await {
-                Ok(_lock) => control.execute(action).await,
-                Err(error) => Err(error),
-            },
+        control.no_ops = server.inspect(no_ops::not_compared);
+        let should_execute = self.prepare(&mut control, action, after).await;
+        let mut result = match should_execute {
+            Ok(true) => self.execute(&mut control, action).await,
             // The clone is no longer wanted, or has already started. Its result is polled from the server.
-            Ok(false) => return drop(taken),
+            Ok(false) => return drop(busy),
             Err(error) => Err(error),
         };
         let took = now().since(started);
-        if let Ok(result) = &result {
-            log_success(action, took, result);
-            self.ctx
-                .shared
-                .server
-                .update(|server| execution.confirm(server, result, now()));
-        }
-        let result = match (action, result) {
-            (MysqlAction::FinishClone { operation }, Ok(done)) => {
-                let persisted = persist_clone_done(&self.ctx, operation).await;
-                persisted
-                    .map(|()| done)
-                    .map_err(|error| ControlError::NotInForce(error.into()))
+
+        if let Ok(done) = &result {
+            log_success(action, took, done);
+            server.update(|server| execution.confirm(server, done, now()));
+            if let Err(error) = self.update_clone_files(action, done).await {
+                result = Err(ControlError::NotInForce(error.into()));
             }
-            (_, result) => result,
-        };
-        if matches!(result, Ok(ActionResult::Cloning { dropped: true })) {
-            self.forget_uuid().await;
         }
+
+        // Skip the reading after a drain. It changes nothing, and clients are waiting for the action that follows it.
+        let is_drain = action.kind() == MysqlKind::Drain;
         let sent = now();
-        // A drain changes nothing, and clients are waiting for the action that follows it.
-        let facts = if action.kind() == MysqlKind::Drain {
+        let facts = if is_drain {
             None
         } else {
             self.read_facts(&mut control).await
         };
         drop(control);
+
         if let Err(error) = &result {
-            self.log_failure(
-                action,
-                took,
-                error,
-                facts.is_some() || action.kind() == MysqlKind::Drain,
-            );
+            let is_available = facts.is_some() || is_drain;
+            self.log_failure(action, took, error, is_available);
         }
-        let read = ReadBack {
+
+        let fence_report = self.ctx.shared.prepare_reading(facts.as_ref()).await;
+        let read_back = ReadBack {
             sent,
-            fence_report: self.ctx.shared.prepare_reading(facts.as_ref()).await,
+            fence_report,
             facts,
         };
         let result = result.map_err(|error| (&error).into());
-        self.ctx
-            .shared
-            .server
-            .update(|server| execution.finish(server, result, read, now()));
-        drop(taken);
+        server.update(|server| execution.finish(server, result, read_back, now()));
+        drop(busy);
     }
 
-    /// Returns `None` if the server is unresponsive or unsupported, which the probes report.
+    /// Executes the action. If it may start replication, `prestop` waits until it is done.
+    async fn execute(&self, control: &mut Control, action: &MysqlAction) -> Result<ActionResult, ControlError> {
+        let _shutdown_lock = self.hold_off_shutdown(action.kind()).await?;
+        control.execute(action).await
+    }
+
+    /// Updates the files on disk after a successful step of a clone. Does nothing after other actions.
+    async fn update_clone_files(&self, action: &MysqlAction, done: &ActionResult) -> Result<(), StoreError> {
+        if let MysqlAction::FinishClone { operation } = action {
+            persist_clone_done(&self.ctx, operation).await?;
+        }
+        if matches!(done, ActionResult::Cloning { dropped: true }) {
+            self.forget_uuid().await;
+        }
+        Ok(())
+    }
+
+    /// Reads the server's state. Returns `None` if the server is unresponsive or unsupported, which the probes report.
     async fn read_facts(&self, control: &mut Control) -> Option<ServerFacts> {
-        let reading = control.read(&self.ctx.incarnation(), READ_TIMEOUT).await;
-        match reading
-            .inspect_err(|error| debug!(%error, "cannot read the server's state after an action"))
-            .ok()?
-        {
-            Reading::Facts(facts) => Some(*facts),
-            Reading::Unsupported(_) => None,
+        match control.read(&self.ctx.incarnation(), READ_TIMEOUT).await {
+            Ok(Reading::Facts(facts)) => Some(*facts),
+            Ok(Reading::Unsupported(_)) => None,
+            Err(error) => {
+                debug!(%error, "cannot read the server's state after an action");
+                None
+            }
         }
     }
 
     /// Logs a failed action. An unavailable server is for the probes to warn about, because it may be shutting down.
     fn log_failure(&self, action: &MysqlAction, took: Duration, error: &ControlError, is_available: bool) {
-        let (kind, peer, ms) = (action.kind(), action.peer(), in_ms(took));
-        match kind {
-            MysqlKind::WaitApplied => {}
-            _ if self.ctx.shared.server.inspect(|server| fails_again(server, kind)) => {
-                debug!(event = "failed", action = kind.name(), peer, ms, %error, "MySQL action failed again")
-            }
-            _ if is_available && !matches!(error, ControlError::BeingStopped) => {
-                warn!(event = "failed", action = kind.name(), peer, ms, %error, "MySQL action failed")
-            }
-            _ => info!(event = "failed", action = kind.name(), peer, ms, %error, "MySQL action failed"),
+        let kind = action.kind();
+        if kind == MysqlKind::WaitApplied {
+            return;
+        }
+
+        let peer = action.peer();
+        let ms = in_ms(took);
+        if self.ctx.shared.server.inspect(|server| fails_again(server, kind)) {
+            debug!(event = "failed", action = kind.name(), peer, ms, %error, "MySQL action failed again");
+        } else if is_available && !matches!(error, ControlError::BeingStopped) {
+            warn!(event = "failed", action = kind.name(), peer, ms, %error, "MySQL action failed");
+        } else {
+            info!(event = "failed", action = kind.name(), peer, ms, %error, "MySQL action failed");
         }
     }
 
@@ -328,23 +351,26 @@ impl MysqlExecutor {
             .as_ref()
             .is_some_and(|mysqld| !mysqld.has_exited());
         let incarnation = self.ctx.incarnation();
-        let known = self.ctx.shared.server.inspect(|server| {
+        let files_and_uuid = self.ctx.shared.server.inspect(|server| {
             // Only for the incarnation that dropped the data. A restarted mysqld has already read its UUID, which
             // would then change at some later restart.
-            server
-                .clone_record
-                .as_ref()
-                .filter(|clone| is_alive && clone.incarnation == incarnation)?;
+            let clone = server.clone_record.as_ref()?;
+            if !is_alive || clone.incarnation != incarnation {
+                return None;
+            }
+
             let (facts, _) = server.facts.as_ref()?;
             Some((facts.files.clone()?, facts.server_uuid.clone()))
         });
-        let Some((files, uuid)) = known else { return };
-        let forgotten = tokio::task::spawn_blocking(move || datadir::forget_uuid(Path::new(&files.datadir), &uuid));
-        let why = match tokio::time::timeout(DISK_TIMEOUT, forgotten).await {
+        let Some((files, uuid)) = files_and_uuid else { return };
+
+        let removal = tokio::task::spawn_blocking(move || datadir::forget_uuid(Path::new(&files.datadir), &uuid));
+        let why = match tokio::time::timeout(DISK_TIMEOUT, removal).await {
             Ok(Ok(Ok(()))) => return,
             Ok(Ok(Err(error))) => error.to_string(),
             _ => "disk I/O timed out".to_owned(),
         };
+
         let warning = Message::new("cannot remove auto.cnf")
             .with_hint("add the data directory to ReadWritePaths= in mysql-ha-agent.service");
         warn!(event = "auto_cnf", %why, "{warning}");
@@ -358,35 +384,42 @@ impl MysqlExecutor {
             .is_some_and(|stopped| stopped.applies_to(incarnation, now()))
     }
 
-    /// Returns the lock that `prestop` waits for, if the action may start replication. Fails once `prestop` has finished.
-    /// A broken `run_dir` must not keep a replica from replicating.
+    /// Returns the lock that `prestop` waits for, if the action may start replication. Fails once `prestop` has
+    /// finished.
     async fn hold_off_shutdown(&self, kind: MysqlKind) -> Result<Option<File>, ControlError> {
-        if !kind.restarts_replication() && !matches!(kind, MysqlKind::StartApplier | MysqlKind::LiftDelay) {
+        let may_start_replication =
+            kind.restarts_replication() || matches!(kind, MysqlKind::StartApplier | MysqlKind::LiftDelay);
+        if !may_start_replication {
             return Ok(None);
         }
+
         let config = &self.ctx.config;
         let path = presence::stopped_path(&config.run_dir, &config.cluster, &config.name);
-        let check = move || (presence::lock_stopped(&path).ok().flatten(), BeingStopped::read(&path));
-        match tokio::time::timeout(MARKER_TIMEOUT, tokio::task::spawn_blocking(check)).await {
-            Ok(Ok((_, Some(stopped)))) if stopped.applies_to(&self.ctx.incarnation(), now()) => {
-                Err(ControlError::BeingStopped)
-            }
-            Ok(Ok((lock, _))) => Ok(lock),
-            _ => Ok(None),
+        let lock_and_read = tokio::task::spawn_blocking(move || {
+            let lock = presence::lock_stopped(&path).ok().flatten();
+            (lock, BeingStopped::read(&path))
+        });
+        let Ok(Ok((lock, stopped))) = tokio::time::timeout(MARKER_TIMEOUT, lock_and_read).await else {
+            // A broken `run_dir` must not keep a replica from replicating.
+            return Ok(None);
+        };
+
+        if stopped.is_some_and(|stopped| stopped.applies_to(&self.ctx.incarnation(), now())) {
+            return Err(ControlError::BeingStopped);
         }
+        Ok(lock)
     }
 
     /// Returns whether the fence marker exists now, or false if it cannot be read in time. The cached value can be
     /// 100 ms old, so a probe may see the read-only server first.
     async fn is_manually_fenced(&self) -> bool {
         let marker = store::manual_fence(&self.ctx.config.state_dir);
-        matches!(
-            tokio::time::timeout(MARKER_TIMEOUT, tokio::fs::try_exists(marker.path())).await,
-            Ok(Ok(true))
-        )
+        let exists = tokio::time::timeout(MARKER_TIMEOUT, tokio::fs::try_exists(marker.path())).await;
+        matches!(exists, Ok(Ok(true)))
     }
 
-    /// Makes `after` durable. Returns whether to execute the action.
+    /// Makes the prerequisite `after` durable, and returns whether to execute the action. Fails if the prerequisite
+    /// cannot be persisted, or if the action would enable writes on a server that must stay read-only.
     async fn prepare(
         &self,
         control: &mut Control,
@@ -395,52 +428,65 @@ impl MysqlExecutor {
     ) -> Result<bool, ControlError> {
         let files = self.ctx.shared.server.files();
         match after {
-            Some(Prerequisite::WritableIncarnation)
-                if !files.writable_incarnation.recoverable_within(PERSIST_INCARNATION).await =>
-            {
-                let why = Message::new("cannot persist the `opened` state in state_dir or run_dir");
-                Err(ControlError::NotInForce(why.with_hint("make state_dir writable")))
+            Some(Prerequisite::WritableIncarnation) => {
+                let is_persisted = files.writable_incarnation.recoverable_within(PERSIST_INCARNATION).await;
+                if !is_persisted {
+                    let why = Message::new("cannot persist the `opened` state in state_dir or run_dir");
+                    return Err(ControlError::NotInForce(why.with_hint("make state_dir writable")));
+                }
             }
-            Some(Prerequisite::RelaxedIn) if !files.relaxed.recoverable_within(PERSIST_RELAXED).await => {
-                let why = Message::new("cannot persist the `relaxed` state in state_dir");
-                Err(ControlError::NotInForce(why.with_hint("make state_dir writable")))
+            Some(Prerequisite::RelaxedIn) => {
+                let is_persisted = files.relaxed.recoverable_within(PERSIST_RELAXED).await;
+                if !is_persisted {
+                    let why = Message::new("cannot persist the `relaxed` state in state_dir");
+                    return Err(ControlError::NotInForce(why.with_hint("make state_dir writable")));
+                }
             }
             Some(Prerequisite::CloneRecord) => {
                 let previous = control.last_clone().await?;
-                prepare_clone(&self.ctx, action, previous).await
+                return prepare_clone(&self.ctx, action, previous).await;
             }
-            _ if action.kind() == MysqlKind::EnableWrites && self.is_being_stopped(&self.ctx.incarnation()).await => {
-                Err(ControlError::BeingStopped)
-            }
-            _ if action.kind() == MysqlKind::EnableWrites && self.is_manually_fenced().await => {
-                self.ctx.shared.server.update(|server| server.manually_fenced = true);
-                Err(ControlError::ManuallyFenced)
-            }
-            _ => Ok(true),
+            None => {}
         }
+
+        if action.kind() == MysqlKind::EnableWrites {
+            if self.is_being_stopped(&self.ctx.incarnation()).await {
+                return Err(ControlError::BeingStopped);
+            }
+            if self.is_manually_fenced().await {
+                self.ctx.shared.server.update(|server| server.manually_fenced = true);
+                return Err(ControlError::ManuallyFenced);
+            }
+        }
+        Ok(true)
     }
 }
 
 /// Logs a successful action. The decision's log line already gave the reason.
 fn log_success(action: &MysqlAction, took: Duration, done: &ActionResult) {
-    let (kind, peer, ms) = (action.kind(), action.peer(), in_ms(took));
-    match kind {
-        MysqlKind::WaitApplied => {}
-        // `Diverged` is always slow, because the check waits for the primary's commits.
-        _ if took >= SLOW && !matches!(done, ActionResult::Diverged { .. }) => {
-            info!(
-                event = "done",
-                action = kind.name(),
-                peer,
-                ms,
-                "MySQL action completed slowly"
-            )
-        }
-        // No decision logs these, and their success is the last news of an old primary.
-        _ if LOGGED_AT_INFO.contains(&kind) => {
-            info!(event = "done", action = kind.name(), peer, ms, "MySQL action completed")
-        }
-        _ => debug!(event = "done", action = kind.name(), peer, ms, "MySQL action completed"),
+    let kind = action.kind();
+    if kind == MysqlKind::WaitApplied {
+        return;
+    }
+
+    let peer = action.peer();
+    let ms = in_ms(took);
+    // `Diverged` is always slow, because the check waits for the primary's commits.
+    let is_unusually_slow = took >= SLOW && !matches!(done, ActionResult::Diverged { .. });
+
+    if is_unusually_slow {
+        info!(
+            event = "done",
+            action = kind.name(),
+            peer,
+            ms,
+            "MySQL action completed slowly"
+        );
+    } else if LOGGED_AT_INFO.contains(&kind) {
+        // No decision logs these actions, and their success is the last that the log says about an old primary.
+        info!(event = "done", action = kind.name(), peer, ms, "MySQL action completed");
+    } else {
+        debug!(event = "done", action = kind.name(), peer, ms, "MySQL action completed");
     }
 }
 

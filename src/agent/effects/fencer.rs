@@ -33,6 +33,8 @@ const MAX_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const RECHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// How long the deadline is ignored after a fence, so that an expired lease does not cause a tight loop.
 const REFENCE_DELAY: Duration = Duration::from_millis(500);
+/// How many timeouts the pings of the fencing connections can spend in a row.
+const PING_TIMEOUTS: u32 = 2;
 
 /// Set by the panic hook.
 #[derive(Debug, Clone, Default)]
@@ -44,17 +46,20 @@ pub struct PanicFlag {
 /// Installs a panic hook that raises the flag before printing the message. The HTTP thread is exempt.
 pub fn on_panic() -> PanicFlag {
     let flag = PanicFlag::default();
-    let raise = flag.clone();
+    let hook_flag = flag.clone();
     let previous_hook = std::panic::take_hook();
+
     std::panic::set_hook(Box::new(move |info| {
         if mysql_ha_client::driver::catches_panic() {
             return;
         }
+
         // HTTP is not safety-critical. A bug triggered by an untrusted request must not fence the server.
         if std::thread::current().name() != Some(HTTP_THREAD) {
-            raise.raised.store(true, Ordering::Release);
-            raise.wake.notify_one();
+            hook_flag.raised.store(true, Ordering::Release);
+            hook_flag.wake.notify_one();
         }
+
         // Last, because writing to stderr can block.
         previous_hook(info);
     }));
@@ -84,33 +89,9 @@ impl Fencer {
     /// Handles fence requests. Returns only after fencing in response to a panic.
     pub async fn run(mut self) {
         loop {
-            let Self {
-                shared,
-                fence,
-                deadline,
-                last_fence,
-                requests,
-                panic,
-                ..
-            } = &mut self;
-            let contained = shared.server.inspect(|server| server.fence.contained());
-            let (reason, if_blocked) = tokio::select! {
-                // After a panic the server is unsupervised, even if the lease is valid.
-                () = panic.wake.notified() => (Reason::Fenced, IfBlocked::Kill),
-                Some(request) = requests.recv() => request,
-                () = lease_expiring(shared, deadline, *last_fence) => (Reason::LeaseLost, IfBlocked::Contain),
-                Some(reason) = async { sleep(PROOF_INTERVAL).await; contained }, if contained.is_some() => {
-                    if has_lease(shared, deadline) {
-                        info!(event = "fence_withdrawn", %reason, "ending the containment: the lease is valid again");
-                        shared.server.update(|server| server.fence.set_contained(None, now()));
-                        continue;
-                    }
-                    (reason, IfBlocked::Contain)
-                }
-                // Any other branch cancels this one, so a hung server cannot delay a fence here.
-                () = keep_open(shared, fence, deadline) => continue,
-            };
+            let (reason, if_blocked) = self.next_fence().await;
             self.fence_now(reason, if_blocked).await;
+
             if self.panic.raised.load(Ordering::Acquire) {
                 self.shared.server.settle().await;
                 error!(
@@ -119,61 +100,112 @@ impl Fencer {
                 );
                 return;
             }
+
+            // Discard the requests that arrived during the fence.
             while self.requests.try_recv().is_ok() {}
         }
     }
 
+    /// Waits until a fence is due, and keeps the connections open meanwhile. Returns why to fence, and what to do if
+    /// the server does not become read-only.
+    async fn next_fence(&mut self) -> (Reason, IfBlocked) {
+        let shared = &self.shared;
+        let deadline = &self.deadline;
+
+        loop {
+            let containment_reason = shared.server.inspect(|server| server.fence.contained());
+            let proof_due = async {
+                sleep(PROOF_INTERVAL).await;
+                containment_reason
+            };
+
+            tokio::select! {
+                // After a panic the server is unsupervised, even if the lease is valid.
+                () = self.panic.wake.notified() => return (Reason::Fenced, IfBlocked::Kill),
+                Some(request) = self.requests.recv() => return request,
+                () = lease_expiring(shared, deadline, self.last_fence) => {
+                    return (Reason::LeaseLost, IfBlocked::Contain);
+                }
+                // A contained server is fenced again and again, to prove that it is still contained.
+                Some(reason) = proof_due, if containment_reason.is_some() => {
+                    if !has_lease(shared, deadline) {
+                        return (reason, IfBlocked::Contain);
+                    }
+                    info!(event = "fence_withdrawn", %reason, "ending the containment: the lease is valid again");
+                    shared.server.update(|server| server.fence.set_contained(None, now()));
+                }
+                // Any other branch cancels this one, so a hung server cannot delay a fence here.
+                () = keep_open(shared, &mut self.fence, deadline) => {}
+            }
+        }
+    }
+
+    /// Fences the server, except in `observe` mode, and records the result.
     async fn fence_now(&mut self, reason: Reason, if_blocked: IfBlocked) {
         if self.shared.config.borrow().mode == Mode::Observe {
             warn!(event = "fencing", %reason, "would make the server read-only, but failover.mode is observe");
             return;
         }
+
         let started = now();
-        let until = self.deadline.get();
-        let budget = time_for(self.shared.config.borrow().fencing_budget, until, started);
+        let initial_deadline = self.deadline.get();
+        let budget = time_for(self.shared.config.borrow().fencing_budget, initial_deadline, started);
         let was_contained = self.shared.server.inspect(|server| server.fence.contained().is_some());
         if !was_contained {
             warn!(event = "fencing", %reason, "fencing: making the server read-only");
         }
+
         // Record the start: the first steps take effect even if the fence is cancelled.
         self.shared
             .server
             .update(|server| server.fence.begin(Some(reason), started));
+
         // A renewal cancels a fence for lease expiry, but no other fence.
-        let (shared, deadline) = (&self.shared, &self.deadline);
-        let needed = || match if_blocked {
-            IfBlocked::Contain => !has_lease(shared, deadline),
-            IfBlocked::Kill => reason != Reason::LeaseLost || deadline.get() <= until,
+        let is_still_needed = || match if_blocked {
+            IfBlocked::Contain => !has_lease(&self.shared, &self.deadline),
+            IfBlocked::Kill if reason == Reason::LeaseLost => self.deadline.get() <= initial_deadline,
+            IfBlocked::Kill => true,
         };
-        self.fence
-            .set_kill_connections(self.shared.config.borrow().kill_connections);
-        self.fence.set_if_undone(if_undone(shared, until));
-        let report = self.fence.escalate(budget, if_blocked, needed).await;
+        let kill_connections = self.shared.config.borrow().kill_connections;
+        self.fence.set_kill_connections(kill_connections);
+        self.fence.set_if_undone(if_undone(&self.shared, initial_deadline));
+        let report = self.fence.escalate(budget, if_blocked, is_still_needed).await;
         self.last_fence = Some(now());
-        let is_contained = report.fenced == Fenced::Contained;
-        if is_contained && was_contained {
+
+        let is_still_contained = was_contained && report.fenced == Fenced::Contained;
+        if is_still_contained {
             return;
         }
-        let fence_step = if is_contained {
-            CONTAINED
-        } else {
-            report.fence_step.map_or(NO_STEP, FenceStep::code)
+        log_fence(reason, &report, now().since(started));
+        self.record_kill(&report);
+        self.record_result(reason, &report, was_contained).await;
+    }
+
+    /// Records on disk and in memory that the fence has killed mysqld, if it has.
+    fn record_kill(&mut self, report: &Report) {
+        let Some(incarnation) = &report.killed else {
+            return;
         };
-        log_fence(reason, &report, fence_step, now().since(started));
-        if let Some(incarnation) = &report.killed {
-            self.killed.write_in_background(now());
-            let incarnation = incarnation.in_boot(&self.shared.config.borrow().boot_id);
-            self.shared.server.update(|server| {
-                server.termination = Some(Termination {
-                    terminator: Terminator::Fence,
-                    incarnation,
-                })
-            });
-        }
+
+        self.killed.write_in_background(now());
+        let incarnation = incarnation.in_boot(&self.shared.config.borrow().boot_id);
+        let termination = Termination {
+            terminator: Terminator::Fence,
+            incarnation,
+        };
+        self.shared
+            .server
+            .update(|server| server.termination = Some(termination));
+    }
+
+    /// Updates the server's state after a fence. If the fence has succeeded, also counts it and requests the hook.
+    async fn record_result(&mut self, reason: Reason, report: &Report, was_contained: bool) {
+        let is_contained = report.fenced == Fenced::Contained;
         let is_complete = matches!(report.fenced, Fenced::ReadOnly | Fenced::Dead);
         // The `fence` subcommand may have disabled writes first, but leaves the hook to the agent. Run it once, even if
         // the request repeats.
         let by_subcommand = reason == Reason::ManualFence && !self.shared.server.is_fenced();
+
         self.shared.server.update(|server| {
             server.fence.set_contained(is_contained.then_some(reason), now());
             if is_complete {
@@ -183,31 +215,49 @@ impl Fencer {
         if !is_complete && !is_contained {
             return;
         }
-        self.shared.metrics.fences.with_label_values(&[fence_step]).inc();
+
+        let step = step_label(report);
+        self.shared.metrics.fences.with_label_values(&[step]).inc();
+
         // Without a record, a restarted agent would attribute read-only to an operator.
         if report.unmarked && !self.shared.server.files().state.recoverable_within(IO_TIMEOUT).await {
             self.fence.mark().await;
         }
+
         // Skip the hook if something else had disabled writes. The hook task logs the hooks that it drops.
-        if (report.fence_step.is_some() && !was_contained) || by_subcommand {
+        let has_disabled_writes = report.fence_step.is_some() && !was_contained;
+        if has_disabled_writes || by_subcommand {
             let _ = self.hooks.try_send(HookRequest::Fenced(reason));
         }
     }
 }
 
-/// A former primary may have lost its deadline already, but it gets a source only after it has been fenced.
-fn if_undone(shared: &Shared, until: Option<Moment>) -> IfUndone {
+/// Returns what to do if an administrator undoes the fence: repeat it on a replica, and escalate otherwise.
+fn if_undone(shared: &Shared, deadline: Option<Moment>) -> IfUndone {
     let has_source = shared
         .server
         .inspect(|server| server.facts.as_ref().is_some_and(|(facts, _)| facts.channel.is_some()));
-    if until.is_none() && has_source {
+
+    // A former primary may have lost its deadline already, but it gets a source only after it has been fenced.
+    let is_replica = deadline.is_none() && has_source;
+    if is_replica {
         IfUndone::Repeat
     } else {
         IfUndone::Escalate
     }
 }
 
-fn log_fence(reason: Reason, report: &Report, step: &str, took: Duration) {
+/// Returns the step at which the escalation ended, for the log and the metrics.
+fn step_label(report: &Report) -> &'static str {
+    if report.fenced == Fenced::Contained {
+        CONTAINED
+    } else {
+        report.fence_step.map_or(NO_STEP, FenceStep::code)
+    }
+}
+
+fn log_fence(reason: Reason, report: &Report, took: Duration) {
+    let step = step_label(report);
     if let Some(problems) = Message::merge(report.problems.clone()) {
         let details = problems.to_string();
         warn!(
@@ -215,6 +265,7 @@ fn log_fence(reason: Reason, report: &Report, step: &str, took: Duration) {
             step, details, "the server did not become read-only immediately"
         );
     }
+
     let ms = in_ms(took);
     match &report.fenced {
         Fenced::ReadOnly => info!(event = "fenced", %reason, ms, step, "the server is read-only"),
@@ -238,8 +289,7 @@ async fn keep_open(shared: &Shared, fence: &mut Fence, deadline: &Deadline) {
     sleep(KEEPALIVE).await;
     fence.set_has_lease(deadline.get().is_some());
 
-    // The pings take two turns.
-    if let Some(limit) = keepalive_timeout(time_before_fence(shared, deadline), 2)
+    if let Some(limit) = keepalive_timeout(time_before_fence(shared, deadline), PING_TIMEOUTS)
         && let Err(error) = fence.keep_open(limit).await
     {
         debug!(%error, "cannot open the fencing connections");
@@ -258,20 +308,23 @@ fn time_before_fence(shared: &Shared, deadline: &Deadline) -> Duration {
 async fn lease_expiring(shared: &Shared, deadline: &Deadline, last_fence: Option<Moment>) {
     loop {
         let at = now();
-        let start = deadline
+        let fence_at = deadline
             .get()
             .map(|until| until - shared.config.borrow().fencing_budget);
-        let delay_passed = last_fence.is_none_or(|last_fence| at.since(last_fence) > REFENCE_DELAY);
-        let writable = shared.server.may_be_writable();
+
         // The control loop handles a removed deadline, because it knows who the primary is now.
-        if start.is_some_and(|start| at >= start) && delay_passed && writable {
+        let is_due = fence_at.is_some_and(|fence_at| at >= fence_at);
+        let delay_passed = last_fence.is_none_or(|last_fence| at.since(last_fence) > REFENCE_DELAY);
+        let may_be_writable = shared.server.may_be_writable();
+        if is_due && delay_passed && may_be_writable {
             return;
         }
-        sleep(until_next_check(start, at)).await;
+
+        sleep(until_next_check(fence_at, at)).await;
     }
 }
 
-/// `start` is when fencing for lease expiry begins.
+/// Returns how long to sleep before checking the deadline again. `start` is when fencing for lease expiry begins.
 fn until_next_check(start: Option<Moment>, now: Moment) -> Duration {
     match start {
         Some(start) if now >= start => RECHECK_INTERVAL,

@@ -38,9 +38,20 @@ const QUEUE_CAPACITY: usize = 32;
 /// How long `pre_demote` waits for its attempt to be persisted.
 const PERSIST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A queued hook and the request that it answers, if any.
-type Job = (Call, Option<(AwaitedHook, HookRun)>);
+/// A queued hook.
+struct Job {
+    call: Call,
+    /// `None` if the controller does not wait for the result.
+    awaited: Option<AwaitedRun>,
+}
 
+/// The controller's request for a hook, as it was recorded by [`ask`].
+struct AwaitedRun {
+    hook: AwaitedHook,
+    run: HookRun,
+}
+
+/// Returns the command that is configured for `event`, if any.
 pub fn command(hooks: &Hooks, event: Event) -> Option<&CommandLine> {
     let command = match event {
         Event::PrePromote => &hooks.pre_promote,
@@ -65,10 +76,11 @@ pub(crate) fn start(
     if config.failover.mode == Mode::Observe {
         return requests;
     }
+
     let (jobs, queue) = mpsc::channel(QUEUE_CAPACITY);
-    let term = shared.server.files().state.get().and_then(|state| state.promoted_epoch);
+    let promoted_epoch = shared.server.files().state.get().and_then(|state| state.promoted_epoch);
     let scheduler = HookScheduler {
-        tracker: HookTracker::new(term),
+        tracker: HookTracker::new(promoted_epoch),
         snapshots,
         requests: receiver,
         jobs,
@@ -80,6 +92,7 @@ pub(crate) fn start(
         shared: shared.clone(),
         incidents,
     };
+
     tokio::spawn(scheduler.run());
     tokio::spawn(runner.run(queue));
     requests
@@ -93,11 +106,13 @@ pub fn ask(requests: &mpsc::Sender<HookRequest>, server: &ServerCell, hook: Awai
         at: now(),
         answer: None,
     };
+
     // Record before sending. Otherwise a fast hook's result would find no request and be lost.
     server.update(|server| *server.actions.hook_run(&hook) = Some(hook_run.clone()));
     permit.send(HookRequest::Ask(hook, hook_run));
 }
 
+/// Turns requests and the control loop's decisions into jobs for the [`Runner`].
 struct HookScheduler {
     tracker: HookTracker,
     snapshots: watch::Receiver<Option<Arc<LoopSnapshot>>>,
@@ -123,72 +138,91 @@ impl HookScheduler {
     }
 
     fn job_for_request(&self, request: HookRequest) -> Job {
-        let (hook, hook_run) = match request {
-            HookRequest::Ask(hook, hook_run) => (hook, hook_run),
-            HookRequest::Fenced(reason) => return (self.call(Event::Fenced, Some(reason)), None),
-        };
-        let for_demotion = |event, demotion| Call::for_demotion(event, &self.shared.config.borrow(), demotion);
-        let call = match &hook {
-            AwaitedHook::PrePromote(_) => self.call(Event::PrePromote, None),
-            AwaitedHook::PreDemote(demotion) => for_demotion(Event::PreDemote, demotion),
-            AwaitedHook::SwitchoverAborted(demotion) => for_demotion(Event::SwitchoverAborted, demotion),
-        };
-        (call, Some((hook, hook_run)))
+        match request {
+            HookRequest::Ask(hook, run) => Job {
+                call: self.awaited_call(&hook),
+                awaited: Some(AwaitedRun { hook, run }),
+            },
+            HookRequest::Fenced(reason) => Job {
+                call: self.call(Event::Fenced, Some(reason)),
+                awaited: None,
+            },
+        }
     }
 
+    fn awaited_call(&self, hook: &AwaitedHook) -> Call {
+        let config = &self.shared.config;
+        match hook {
+            AwaitedHook::PrePromote(_) => self.call(Event::PrePromote, None),
+            AwaitedHook::PreDemote(demotion) => Call::for_demotion(Event::PreDemote, &config.borrow(), demotion),
+            AwaitedHook::SwitchoverAborted(demotion) => {
+                Call::for_demotion(Event::SwitchoverAborted, &config.borrow(), demotion)
+            }
+        }
+    }
+
+    /// Builds a call from the control loop's last view, which also supplies the reason if none is given.
     fn call(&self, event: Event, reason: Option<Reason>) -> Call {
         let last_cycle = self.snapshots.borrow();
-        let call = last_cycle.as_ref().map(|last_cycle| {
-            let ctx = Context {
-                view: &last_cycle.view,
-                now: last_cycle.at,
-            };
-            self.tracker
-                .call(&ctx, event, reason.unwrap_or_else(|| HookTracker::cause(&ctx)))
-        });
-        call.unwrap_or_else(|| Call::without_topology(event, reason.unwrap_or(Reason::Unknown)))
-    }
-
-    fn job_for_cycle(&mut self) -> Option<Job> {
-        let last_cycle = self.snapshots.borrow_and_update().clone()?;
-        let ctx = Context {
-            view: &last_cycle.view,
-            now: last_cycle.at,
+        let Some(cycle) = last_cycle.as_ref() else {
+            return Call::without_topology(event, reason.unwrap_or(Reason::Unknown));
         };
-        Some((self.tracker.observe(&ctx, &last_cycle.decision)?, None))
+
+        let ctx = Context {
+            view: &cycle.view,
+            now: cycle.at,
+        };
+        let reason = reason.unwrap_or_else(|| HookTracker::cause(&ctx));
+        self.tracker.call(&ctx, event, reason)
     }
 
+    /// Returns the hook that the control loop's last step triggers, if any.
+    fn job_for_cycle(&mut self) -> Option<Job> {
+        let cycle = self.snapshots.borrow_and_update().clone()?;
+        let ctx = Context {
+            view: &cycle.view,
+            now: cycle.at,
+        };
+
+        let call = self.tracker.observe(&ctx, &cycle.decision)?;
+        Some(Job { call, awaited: None })
+    }
+
+    /// Passes a job to the runner. If the queue is full, the hook is skipped and counts as failed.
     async fn queue(&self, job: Job) {
-        // Skipping this one would leave a proxy drained.
-        if job.0.event == Event::SwitchoverAborted {
+        // This hook waits for space instead, because skipping it would leave a proxy drained.
+        if job.call.event == Event::SwitchoverAborted {
             let _ = self.jobs.send(job).await;
-        } else if let Err(error) = self.jobs.try_send(job) {
-            let (call, hook_run) = error.into_inner();
+            return;
+        }
+
+        if let Err(error) = self.jobs.try_send(job) {
+            let Job { call, awaited } = error.into_inner();
             warn!(
                 event = "hook_dropped",
                 hook = call.event.name(),
                 "skipping a hook: the hook queue is full"
             );
-            record_result(&self.shared, hook_run, Err("the hook queue is full".into()));
+            record_result(&self.shared, awaited, Err("the hook queue is full".into()));
         }
     }
 }
 
-fn record_result(shared: &Shared, hook_run: Option<(AwaitedHook, HookRun)>, result: Result<(), Message>) {
-    let Some((hook, finished)) = hook_run else { return };
+/// Stores a hook's result, if the controller waits for it.
+fn record_result(shared: &Shared, awaited: Option<AwaitedRun>, result: Result<(), Message>) {
+    let Some(awaited) = awaited else { return };
+
     shared.server.update(|server| {
         // Ignore the result of a superseded request.
-        if let Some(hook_run) = server
-            .actions
-            .hook_run(&hook)
-            .as_mut()
-            .filter(|hook_run| **hook_run == finished)
+        if let Some(current) = server.actions.hook_run(&awaited.hook)
+            && *current == awaited.run
         {
-            hook_run.answer = Some((result, now()));
+            current.answer = Some((result, now()));
         }
     });
 }
 
+/// Runs the queued hooks one at a time.
 struct Runner {
     config: Arc<Config>,
     hooks: watch::Receiver<Hooks>,
@@ -198,13 +232,14 @@ struct Runner {
 
 impl Runner {
     async fn run(self, mut queue: mpsc::Receiver<Job>) {
-        let hidden = self.config.secret_variables();
-        while let Some((call, hook_run)) = queue.recv().await {
-            let result = self.run_one(&call, &hidden).await;
+        let secret_variables = self.config.secret_variables();
+        while let Some(Job { call, awaited }) = queue.recv().await {
+            let result = self.run_one(&call, &secret_variables).await;
             if let Err(why) = &result {
                 self.report(&call, why);
             }
-            record_result(&self.shared, hook_run, result);
+            record_result(&self.shared, awaited, result);
+
             // Record after completion, so that a restarted agent reruns an interrupted hook.
             let state = &self.shared.server.files().state;
             match call.event {
@@ -215,34 +250,29 @@ impl Runner {
         }
     }
 
-    async fn run_one(&self, call: &Call, hidden: &[String]) -> Result<(), Message> {
+    /// Runs the command for `call`, without `secret_variables` in its environment. Succeeds if none is configured.
+    async fn run_one(&self, call: &Call, secret_variables: &[String]) -> Result<(), Message> {
         let hooks = self.hooks.borrow().clone();
-        let Some(CommandLine(words)) = command(&hooks, call.event) else {
+        let Some(CommandLine(argv)) = command(&hooks, call.event) else {
             return Ok(());
         };
-        // Otherwise a restarted agent would not know that it has to run `switchover_aborted`.
-        if call.event == Event::PreDemote
-            && !self
-                .shared
-                .server
-                .files()
-                .state
-                .recoverable_within(PERSIST_TIMEOUT)
-                .await
-        {
+
+        // The attempt must be persisted first, or a restarted agent would not know to run `switchover_aborted`.
+        let state_file = &self.shared.server.files().state;
+        if call.event == Event::PreDemote && !state_file.recoverable_within(PERSIST_TIMEOUT).await {
             let why = Message::new("cannot persist the attempt in state_dir or run_dir");
             return Err(why.with_hint("make state_dir writable"));
         }
+
         let environment = call.environment(&self.config.cluster, &self.config.name).to_vec();
-        Hook {
+        let hook = Hook {
             name: call.event.name(),
-            argv: words,
+            argv,
             environment,
-            secret_variables: hidden,
+            secret_variables,
             limit: hooks.timeout,
-        }
-        .run()
-        .await
+        };
+        hook.run().await
     }
 
     /// Records the failure as an incident, so that other hosts can see it.
@@ -254,15 +284,12 @@ impl Runner {
             noticed_by: self.config.name.clone(),
             detail: why.clone().context(format!("hooks.{} failed", call.event.name())),
         };
-        let ops = vec![Op::Create(Path::NewIncident, Record::Incident(incident))];
-        if self
-            .incidents
-            .try_send(Write {
-                purpose: Purpose::Incident,
-                ops,
-            })
-            .is_err()
-        {
+        let write = Write {
+            purpose: Purpose::Incident,
+            ops: vec![Op::Create(Path::NewIncident, Record::Incident(incident))],
+        };
+
+        if self.incidents.try_send(write).is_err() {
             warn!(
                 event = "hook_failed",
                 "cannot record the hook failure: the ZooKeeper write queue is full"

@@ -23,18 +23,17 @@ pub fn restore_server(config: &Config, boot_id: &str) -> ServerCell {
         );
         false
     });
+
     let files = AgentFiles::open(config, boot_id, now());
     let clone_record = store::clone_state(&config.state_dir).read();
     let has_restore_file = store::has_restore_state(&config.state_dir).unwrap_or(false);
-    ServerCell::new(
-        Server {
-            manually_fenced,
-            clone_record,
-            has_restore_file,
-            ..files.server(now())
-        },
-        files,
-    )
+    let server = Server {
+        manually_fenced,
+        clone_record,
+        has_restore_file,
+        ..files.server(now())
+    };
+    ServerCell::new(server, files)
 }
 
 /// Tracks the manual fence marker. `fence` makes the server read-only itself. The marker tells the agent to keep it so
@@ -45,6 +44,7 @@ pub fn restore_server(config: &Config, boot_id: &str) -> ServerCell {
 pub(crate) async fn watch_fence_marker(state_dir: PathBuf, mut changes: watch::Receiver<()>, server: ServerCell) {
     let marker = store::manual_fence(&state_dir).path().to_owned();
     let mut warned = false;
+
     while changes.changed().await.is_ok() {
         match tokio::fs::try_exists(&marker).await {
             Ok(exists) => {

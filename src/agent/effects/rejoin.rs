@@ -34,7 +34,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for disk I/O. A clone does not start after a timeout.
 const DISK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs until the program ends. `state_changes` signals changes in `state_dir`, and `results` has finished requests.
+/// Tracks rejoin requests, restores and clones until the program ends. `state_changes` signals changes in `state_dir`,
+/// and `results` receives the results of finished requests.
 pub(crate) async fn watch_rejoins(
     ctx: TaskContext,
     mut state_changes: watch::Receiver<()>,
@@ -50,8 +51,9 @@ pub(crate) async fn watch_rejoins(
         tokio::select! {
             Ok(()) = state_changes.changed() => {}
             () = clone_poll_due => {}
-            Some(result) = results.recv() => end(&ctx, result).await,
+            Some(result) = results.recv() => finish_rejoin(&ctx, result).await,
         }
+
         poll_restore(&ctx).await;
         poll_request(&ctx).await;
         if ctx.shared.server.inspect(|server| server.clone_record.is_some()) {
@@ -60,7 +62,7 @@ pub(crate) async fn watch_rejoins(
     }
 }
 
-/// Tracks the state file of `restore`. What was known about the old data ends when it appears.
+/// Tracks the state file of `restore`. While it exists, forgets what was known about the old data.
 async fn poll_restore(ctx: &TaskContext) {
     let state_dir = ctx.config.state_dir.clone();
     let Ok(exists) = with_timeout(DISK_TIMEOUT, move || store::has_restore_state(&state_dir)).await else {
@@ -73,66 +75,77 @@ async fn poll_restore(ctx: &TaskContext) {
         if exists {
             server.errant = Default::default();
             server.filtered = None;
-            server.relaxed_in = server.relaxed_in.take().and(Some(boot_id));
+            forget_reboot_while_relaxed(server, boot_id);
         }
     });
 }
 
+/// Copies a changed rejoin request from its file into the server's state.
 async fn poll_request(ctx: &TaskContext) {
-    let request = store::rejoin_request(&ctx.config.state_dir);
-    let pending = match with_timeout(DISK_TIMEOUT, move || request.try_read()).await {
-        Ok(pending) => pending,
+    let file = store::rejoin_request(&ctx.config.state_dir);
+    let request = match with_timeout(DISK_TIMEOUT, move || file.try_read()).await {
+        Ok(request) => request,
         // Keep the last known value.
         Err(why) => return tracing::debug!(%why, "cannot read the rejoin request"),
     };
-    // `data_complete` needs a reading of the server. Without one, a later check picks the request up.
-    let needs_facts = pending.as_ref().is_some_and(|pending| pending.data_complete);
-    if ctx
-        .shared
-        .server
-        .inspect(|server| server.rejoin != pending && (server.facts.is_some() || !needs_facts))
-    {
-        match &pending {
-            Some(pending) => info!(
-                event = "rejoin",
-                operation = pending.operation.as_str(),
-                clone = pending.clone,
-                data_complete = pending.data_complete,
-                from = pending.from.as_deref(),
-                "a rejoin request is pending"
-            ),
-            None => info!(event = "rejoin", "the rejoin request has ended"),
+
+    let declares_data_complete = request.as_ref().is_some_and(|request| request.data_complete);
+    let should_apply = ctx.shared.server.inspect(|server| {
+        // `data_complete` needs a reading of the server. Without one, a later check picks the request up.
+        let awaits_reading = declares_data_complete && server.facts.is_none();
+        server.rejoin != request && !awaits_reading
+    });
+    if !should_apply {
+        return;
+    }
+
+    match &request {
+        Some(request) => info!(
+            event = "rejoin",
+            operation = request.operation.as_str(),
+            clone = request.clone,
+            data_complete = request.data_complete,
+            from = request.from.as_deref(),
+            "a rejoin request is pending"
+        ),
+        None => info!(event = "rejoin", "the rejoin request has ended"),
+    }
+
+    let boot_id = ctx.shared.boot_id();
+    ctx.shared.server.update(|server| {
+        // Do not wait for the request to end. That needs a primary, whose election may need this vote.
+        if declares_data_complete && let Some((facts, _)) = &server.facts {
+            server.filtered = FilteredData::after_data_complete(facts);
+            forget_reboot_while_relaxed(server, boot_id);
         }
-        let boot_id = ctx.shared.boot_id();
-        ctx.shared.server.update(|server| {
-            // Do not wait for the request to end. That needs a primary, whose election may need this vote.
-            if pending.as_ref().is_some_and(|pending| pending.data_complete)
-                && let Some((facts, _)) = &server.facts
-            {
-                server.filtered = FilteredData::after_data_complete(facts);
-                // Only restoring the settings clears it.
-                server.relaxed_in = server.relaxed_in.take().and(Some(boot_id));
-            }
-            server.rejoin = pending;
-        });
+        server.rejoin = request;
+    });
+}
+
+/// Attributes relaxed log flushing to the current boot, so that an earlier reboot no longer makes the data suspect.
+/// Only restoring the flush settings clears `relaxed_in`.
+fn forget_reboot_while_relaxed(server: &mut Server, boot_id: String) {
+    if server.relaxed_in.is_some() {
+        server.relaxed_in = Some(boot_id);
     }
 }
 
+/// Records the clone's status, and when it last made progress.
 async fn poll_clone(ctx: &TaskContext, conn: &mut LazyConnection) {
     let incarnation = ctx.incarnation();
     let Ok(status) = read_clone(ctx, conn).await else {
         return;
     };
+
     ctx.shared.server.update(|server| {
-        let before = server
-            .cloning
-            .as_ref()
-            .filter(|before| before.status.bytes == status.bytes && before.status.stage == status.stage);
-        let grew = before.map_or_else(now, |before| before.grew);
+        let last_progress = match &server.cloning {
+            Some(before) if before.status.bytes == status.bytes && before.status.stage == status.stage => before.grew,
+            _ => now(),
+        };
         server.cloning = Some(CloneProgress {
             incarnation,
             status,
-            grew,
+            grew: last_progress,
         });
     });
 }
@@ -143,7 +156,8 @@ async fn read_clone(ctx: &TaskContext, conn: &mut LazyConnection) -> Result<Clon
     let Some(record) = ctx.shared.server.inspect(|server| server.clone_record.clone()) else {
         return Ok(status);
     };
-    if status.state != CloneState::Completed || status.began == record.before {
+    let is_earlier_clone = status.began == record.before;
+    if status.state != CloneState::Completed || is_earlier_clone {
         return Ok(status);
     }
 
@@ -151,21 +165,24 @@ async fn read_clone(ctx: &TaskContext, conn: &mut LazyConnection) -> Result<Clon
     let primary = snapshot
         .last_topology()
         .and_then(|topology| topology.members.get(topology.primary.as_ref()?));
-    // A standby's seed has no primary, and knows its donor by address.
+    // A standby that is cloning its first server has no primary. Its record names the donor by address.
     let address = primary.map_or(&record.donor, |primary| &primary.address);
-    status.omitted = clone_checks::omitted(conn.open(QUERY_TIMEOUT).await?, ctx.target.at(address).ok()).await?;
+
+    let conn = conn.open(QUERY_TIMEOUT).await?;
+    status.omitted = clone_checks::omitted(conn, ctx.target.at(address).ok()).await?;
     Ok(status)
 }
 
 /// Removes a finished rejoin from disk and memory. A newer request is kept.
-async fn end(ctx: &TaskContext, result: RejoinResult) {
-    let (state_dir, operation) = (ctx.config.state_dir.clone(), result.operation.clone());
+async fn finish_rejoin(ctx: &TaskContext, result: RejoinResult) {
+    let state_dir = ctx.config.state_dir.clone();
+    let operation = result.operation.clone();
     let cleared = with_timeout(DISK_TIMEOUT, move || {
-        if store::rejoin_request(&state_dir)
-            .try_read()?
-            .is_some_and(|request| request.operation == operation)
+        let request_file = store::rejoin_request(&state_dir);
+        if let Some(request) = request_file.try_read()?
+            && request.operation == operation
         {
-            store::rejoin_request(&state_dir).remove()?;
+            request_file.remove()?;
         }
         store::clone_state(&state_dir).remove()
     });
@@ -179,23 +196,28 @@ async fn end(ctx: &TaskContext, result: RejoinResult) {
         "{}",
         result.detail
     );
+
     ctx.shared.server.update(|server| {
         let request = server.rejoin.take_if(|request| request.operation == result.operation);
         // The filter may still have been set when the request arrived.
         if result.done && request.is_some_and(|request| request.data_complete) {
             server.filtered = None;
         }
-        // A restored backup has replaced the data that was compared.
-        if server.clone_record.is_some() && server.rejoin.as_ref().is_some_and(|request| request.data_complete) {
+
+        // A newer `data_complete` request has ended a clone: a restored backup has replaced the data that was compared.
+        let newer_declares_complete = server.rejoin.as_ref().is_some_and(|newer| newer.data_complete);
+        if server.clone_record.is_some() && newer_declares_complete {
             server.errant = Default::default();
         }
-        (server.clone_record, server.cloning) = (None, None);
+
+        server.clone_record = None;
+        server.cloning = None;
         server.rejoined = Some(result);
     });
 }
 
-/// Asks the gate, and persists that a clone is about to start. Returns whether to start it, which is false for a
-/// duplicate request, and for one that is no longer wanted.
+/// Runs the checks of [`gate`], and persists that a clone is about to start. Returns whether to start it, which is
+/// false for a duplicate request, and for one that is no longer wanted. `before` is when the server's last clone began.
 ///
 /// # Errors
 /// The gate refuses, or the state file cannot be written. The clone must not start then.
@@ -215,45 +237,46 @@ pub(crate) async fn prepare_clone(
         plan,
         ..
     } = params.as_ref();
+
     let same_attempt = |record: &CloneRecord| record.operation == *operation && record.attempt >= *attempt;
     let already_started = server.inspect(|server| server.clone_record.as_ref().is_some_and(same_attempt));
     if already_started {
         return Ok(false);
     }
 
-    let cleared = clone_checks::check(
-        plan,
-        &ctx.target,
-        &ctx.target.at(address)?,
-        &ctx.config.heartbeat.schema,
-    )
-    .await;
-    let cleared = cleared.map_err(|error| ControlError::NotInForce(error.into()))?;
+    let donor = ctx.target.at(address)?;
+    let cleared = clone_checks::check(plan, &ctx.target, &donor, &ctx.config.heartbeat.schema)
+        .await
+        .map_err(|error| ControlError::NotInForce(error.into()))?;
 
     // The checks take time. Until the state file exists, an election may come to rely on this server.
-    if server.inspect(|server| server.clone_record.is_none()) && !is_still_wanted(ctx, operation) {
+    let has_state_file = server.inspect(|server| server.clone_record.is_some());
+    if !has_state_file && !is_still_wanted(ctx, operation) {
         return Ok(false);
     }
-    let persisted = persist_clone_start(ctx, params, before, cleared).await;
-    persisted
-        .map(|()| true)
-        .map_err(|error| ControlError::NotInForce(error.into()))
+
+    persist_clone_start(ctx, params, before, cleared)
+        .await
+        .map_err(|error| ControlError::NotInForce(error.into()))?;
+    Ok(true)
 }
 
 /// Returns whether the controller's latest decision asks for this clone, and the records still allow it.
 fn is_still_wanted(ctx: &TaskContext, operation: &str) -> bool {
-    let decision = ctx.shared.decision.borrow();
-    decision
-        .iter()
-        .flat_map(|decision| &decision.outcome.actions)
-        .any(|action| match action {
-            Action::Mysql(MysqlAction::Clone(params)) => {
-                params.operation == operation && gate::check(&params.plan, Inspection::default()).is_ok()
-            }
-            _ => false,
-        })
+    let latest = ctx.shared.decision.borrow();
+    let Some(decision) = latest.as_ref() else {
+        return false;
+    };
+
+    decision.outcome.actions.iter().any(|action| match action {
+        Action::Mysql(MysqlAction::Clone(params)) => {
+            params.operation == operation && gate::check(&params.plan, Inspection::default()).is_ok()
+        }
+        _ => false,
+    })
 }
 
+/// Records a clone attempt, first in its state file and then in memory.
 async fn persist_clone_start(
     ctx: &TaskContext,
     params: &CloneParams,
@@ -288,9 +311,15 @@ async fn persist_clone_start(
         dropped: *dropped,
         server_uuid,
     };
-    let (file, to_write) = (store::clone_state(&ctx.config.state_dir), record.clone());
+
+    let file = store::clone_state(&ctx.config.state_dir);
+    let to_write = record.clone();
     with_timeout(DISK_TIMEOUT, move || file.write(&to_write)).await?;
-    server.update(|server| (server.clone_record, server.cloning) = (Some(record), None));
+
+    server.update(|server| {
+        server.clone_record = Some(record);
+        server.cloning = None;
+    });
     Ok(())
 }
 
@@ -303,20 +332,25 @@ pub(crate) async fn persist_clone_done(ctx: &TaskContext, operation: &str) -> Re
         operation: operation.to_owned(),
         ..RejoinRequest::default()
     };
-    let (state_dir, to_write) = (ctx.config.state_dir.clone(), request.clone());
+    let state_dir = ctx.config.state_dir.clone();
+    let to_write = request.clone();
     with_timeout(DISK_TIMEOUT, move || {
         store::rejoin_request(&state_dir).write(&to_write)?;
         store::clone_state(&state_dir).remove()
     })
     .await?;
+
     if ctx.shared.server.inspect(keeps_uuid) {
         let warning = Message::new("the server kept its server_uuid after the clone and may reuse discarded GTIDs")
             .with_hint("rebuild any member that is offline now, as it may still have those transactions");
         warn!(event = "uuid_kept", "{warning}");
     }
+
     ctx.shared.server.update(|server| {
         server.rejoin = Some(request);
-        (server.clone_record, server.cloning) = (None, None);
+
+        server.clone_record = None;
+        server.cloning = None;
         // The clone has replaced the data that was compared.
         server.errant = Default::default();
         server.filtered = None;
@@ -328,9 +362,11 @@ pub(crate) async fn persist_clone_done(ctx: &TaskContext, operation: &str) -> Re
 /// Returns whether the server kept its UUID through the clone and can therefore reuse GTIDs. This happens if `auto.cnf`
 /// could not be removed, mysqld restarted first, or no agent was running.
 fn keeps_uuid(server: &Server) -> bool {
-    let before = server
-        .clone_record
-        .as_ref()
-        .and_then(|record| record.server_uuid.as_ref());
-    before.is_some() && before == server.facts.as_ref().map(|(facts, _)| &facts.server_uuid)
+    let Some(record) = &server.clone_record else {
+        return false;
+    };
+    let Some((facts, _)) = &server.facts else {
+        return false;
+    };
+    record.server_uuid.as_ref() == Some(&facts.server_uuid)
 }

@@ -11,7 +11,6 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::executors::MysqlExecutor;
-use crate::agent::context::TaskContext;
 use crate::agent::shared::{Shared, now};
 use crate::local_server::mysqld::MysqldWatch;
 use crate::os::files::presence::StopFile;
@@ -21,27 +20,21 @@ use mysql_ha_core::model::unit::{Start, Termination, Terminator, UnitObservation
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs until the program ends, if a unit is configured.
+/// Polls the unit and handles start requests until the program ends. Returns at once if no unit is configured.
 pub(crate) async fn watch_unit(mysql: MysqlExecutor, mut start_requests: mpsc::Receiver<()>) {
-    let MysqlExecutor {
-        ctx: TaskContext {
-            config, shared, mysqld, ..
-        },
-        control,
-        stop_file,
-        ..
-    } = mysql;
-    let Some(name) = config.mysql.service_unit.clone() else {
+    let Some(name) = mysql.ctx.config.mysql.service_unit.clone() else {
         return;
     };
-    let mut clone_done = control.lock().await.copied();
+
+    let mut clone_done = mysql.control.lock().await.copied();
     let unit = UnitWatcher {
         name,
         systemctl: Systemctl::default(),
-        shared,
-        mysqld,
-        stop_file,
+        shared: mysql.ctx.shared,
+        mysqld: mysql.ctx.mysqld,
+        stop_file: mysql.stop_file,
     };
+
     loop {
         tokio::select! {
             Some(()) = start_requests.recv() => unit.start().await,
@@ -63,18 +56,19 @@ struct UnitWatcher {
 }
 
 impl UnitWatcher {
+    /// Records that the clone has terminated the mysqld incarnation on which it ran.
     fn on_clone_done(&self) {
         self.shared.server.update(|server| {
-            let incarnation = server.clone_record.as_ref().map(|copy| copy.incarnation.clone());
-            server.termination = incarnation
-                .map(|incarnation| Termination {
+            if let Some(record) = &server.clone_record {
+                server.termination = Some(Termination {
                     terminator: Terminator::Clone,
-                    incarnation,
-                })
-                .or(server.termination.take());
+                    incarnation: record.incarnation.clone(),
+                });
+            }
         });
     }
 
+    /// Records the unit's state, if mysqld is down because we terminated it.
     async fn poll(&self) {
         if !self.shared.server.inspect(Server::is_down) {
             return;
@@ -82,6 +76,7 @@ impl UnitWatcher {
         let Some(termination) = self.termination().await else {
             return;
         };
+
         let at = now();
         let unit = self.systemctl.query(&self.name).await;
         self.shared.server.update(|server| {
@@ -95,25 +90,22 @@ impl UnitWatcher {
     /// state file (cases 2 and 4 in [`mysql_ha_core::recovery::restart`]).
     async fn termination(&self) -> Option<Termination> {
         let known = self.shared.server.inspect(|server| server.termination.clone());
-        let report = if known.is_none() {
-            self.shared.guard.report().await
-        } else {
-            None
+        let candidate = match &known {
+            Some(termination) => Some(termination.clone()),
+            None => self.termination_by_guard().await,
         };
-        let killed = report.and_then(|report| report.killed);
-        let by_guard = killed.map(|killed| Termination {
-            terminator: Terminator::Fence,
-            incarnation: killed.incarnation,
-        });
+
         let boot_id = self.shared.boot_id();
         let stopped = self.stop_file.read().await.map(|stopped| stopped.incarnation);
-        let last = self.mysqld.borrow().as_ref().map(|mysqld| mysqld.incarnation(&boot_id));
-        let applies = |termination: &Termination| {
-            last.as_ref().is_none_or(|last| *last == termination.incarnation)
-                && stopped.as_ref() != Some(&termination.incarnation)
-        };
-        let termination = known.clone().or(by_guard).filter(applies);
+        let latest = self.mysqld.borrow().as_ref().map(|mysqld| mysqld.incarnation(&boot_id));
+        let termination = candidate.filter(|Termination { incarnation, .. }| {
+            let has_restarted = latest.as_ref().is_some_and(|latest| latest != incarnation);
+            let was_stopped_on_purpose = stopped.as_ref() == Some(incarnation);
+            !has_restarted && !was_stopped_on_purpose
+        });
+
         self.shared.server.update(|server| {
+            // Keep a value that another task has stored meanwhile.
             if server.termination == known {
                 server.termination.clone_from(&termination);
             }
@@ -121,15 +113,25 @@ impl UnitWatcher {
         termination
     }
 
+    /// Returns the mysqld incarnation that the guard reports having killed, if any.
+    async fn termination_by_guard(&self) -> Option<Termination> {
+        let killed = self.shared.guard.report().await?.killed?;
+        Some(Termination {
+            terminator: Terminator::Fence,
+            incarnation: killed.incarnation,
+        })
+    }
+
+    /// Starts the unit, and records systemd's answer.
     async fn start(&self) {
         // Check again: mysqld may have started, or `prestop` may have run, since the request.
-        let Some(termination) = self
-            .termination()
-            .await
-            .filter(|_| self.shared.server.inspect(Server::is_down))
-        else {
+        let Some(termination) = self.termination().await else {
             return;
         };
+        if !self.shared.server.inspect(Server::is_down) {
+            return;
+        }
+
         warn!(
             event = "starting_unit",
             unit = self.name,
@@ -144,6 +146,7 @@ impl UnitWatcher {
             Ok(()) => info!(event = "unit_started", unit = self.name, "started mysqld's unit"),
             Err(why) => warn!(event = "unit_not_started", unit = self.name, %why, "cannot start mysqld's unit"),
         }
+
         let at = now();
         self.shared.server.update(|server| {
             // The result is irrelevant if mysqld is already back.

@@ -12,7 +12,7 @@ use tracing::warn;
 use crate::agent::context::TaskContext;
 use crate::agent::shared::now;
 use crate::mysql::actions::control::ControlError;
-use crate::mysql::connection::LazyConnection;
+use crate::mysql::connection::{LazyConnection, Target};
 use crate::mysql::peer;
 use mysql_ha_core::context::Context;
 use mysql_ha_core::fencing::replaced;
@@ -32,46 +32,57 @@ pub(crate) struct Addresses {
 }
 
 impl Addresses {
-    /// Runs until the program ends. Each address has its own task, so that a dead host delays no other.
+    /// Starts the checks that each step of the control loop calls for, until the program ends. Each address has its own
+    /// task, so that a dead host delays no other.
     pub(crate) async fn run(mut self) {
+        // The running checks, by the UUID or the address that they are about.
         let mut tasks: BTreeMap<String, JoinHandle<()>> = BTreeMap::new();
-        let mut reported = BTreeSet::new();
+        let mut reported_addresses = BTreeSet::new();
+
         while self.last_cycle.changed().await.is_ok() {
             tasks.retain(|_, task| !task.is_finished());
-            self.ask(|ctx| {
-                if let Some(uuid) = ctx
-                    .unexpected_uuid()
-                    .filter(|_| replaced::is_advertised(ctx) != Some(true))
-                {
-                    tasks
-                        .entry(uuid.clone())
-                        .or_insert_with(|| tokio::spawn(self.clone().identify(uuid.clone())));
-                }
+            let Some(cycle) = self.last_cycle.borrow().clone() else {
+                continue;
+            };
+            let ctx = Context {
+                view: &cycle.view,
+                now: now(),
+            };
+
+            if let Some(uuid) = ctx.unexpected_uuid()
+                && replaced::is_advertised(&ctx) != Some(true)
+                && !tasks.contains_key(uuid)
+            {
+                let task = tokio::spawn(self.clone().identify(uuid.clone()));
+                tasks.insert(uuid.clone(), task);
+            }
+
+            reported_addresses.extend(ctx.others().map(|agent| agent.address.clone()));
+            if ctx.view.config.mode == Mode::Observe {
+                continue;
+            }
+
+            for address in replaced::unattended(&ctx) {
                 // An entry in `topology` alone must not make us query a server
                 // (`docs/reference/security.md#untrusted-input`).
-                reported.extend(ctx.others().map(|agent| agent.address.clone()));
-                let is_trusted = |address: &&str| reported.contains(*address) || self.ctx.target.tls().is_some();
-                let addresses = replaced::unattended(ctx).into_iter().filter(is_trusted);
-                for address in addresses.filter(|_| ctx.view.config.mode != Mode::Observe) {
-                    tasks
-                        .entry(address.into())
-                        .or_insert_with(|| tokio::spawn(self.clone().watch(address.into())));
+                let is_trusted = reported_addresses.contains(address) || self.ctx.target.tls().is_some();
+                if is_trusted && !tasks.contains_key(address) {
+                    let task = tokio::spawn(self.clone().watch(address.to_owned()));
+                    tasks.insert(address.to_owned(), task);
                 }
-            });
+            }
         }
     }
 
-    /// Evaluates `query` on the control loop's last view.
-    fn ask<T: Default>(&self, query: impl FnOnce(&Context<'_>) -> T) -> T {
-        let cycle = self.last_cycle.borrow().clone();
-        cycle
-            .map(|cycle| {
-                query(&Context {
-                    view: &cycle.view,
-                    now: now(),
-                })
-            })
-            .unwrap_or_default()
+    /// Returns whether `condition` holds in the control loop's last view. It does not before the first step.
+    fn holds(&self, condition: impl FnOnce(&Context<'_>) -> bool) -> bool {
+        let Some(cycle) = self.last_cycle.borrow().clone() else {
+            return false;
+        };
+        condition(&Context {
+            view: &cycle.view,
+            now: now(),
+        })
     }
 
     /// Records whether the local server, which has this UUID, answers at `mysql.advertise`.
@@ -80,6 +91,7 @@ impl Addresses {
         let Ok(target) = self.ctx.target.at(&address) else {
             return;
         };
+
         let answers = match peer::connect(&target, &uuid, TIMEOUT).await {
             Ok(_) => Some(true),
             Err(ControlError::WrongServer { .. }) => Some(false),
@@ -91,8 +103,10 @@ impl Addresses {
             Err(_) => None,
         };
         let Some(answers) = answers else {
-            return sleep(INTERVAL).await;
+            sleep(INTERVAL).await;
+            return;
         };
+
         self.ctx
             .shared
             .server
@@ -106,28 +120,17 @@ impl Addresses {
             return;
         };
         let mut was_denied = false;
+
         // A restarted agent is usually back by then.
         sleep(INTERVAL).await;
-        while self.ask(|ctx| replaced::unattended(ctx).contains(address.as_str())) {
+        while self.holds(|ctx| replaced::unattended(ctx).contains(address.as_str())) {
             match peer::unmanaged_writer(&mut conn, &self.ctx.config.heartbeat.schema, TIMEOUT).await {
-                Ok(Some(uuid)) if self.ask(|ctx| replaced::must_fence(ctx, &address, &uuid)) => {
-                    let found = Message::new(format!(
-                        "the server at {address} is not the recorded member, and was writable"
-                    ));
-                    match peer::fence(conn.target(), &uuid, TIMEOUT, false).await {
-                        Ok(()) => {
-                            let warning = found.and("fenced it").with_hint("start its agent");
-                            warn!(event = "replaced", uuid, "{warning}");
-                        }
-                        Err(error) => {
-                            let warning = found.with_hint("SET PERSIST super_read_only=ON");
-                            warn!(event = "replaced", uuid, %error, "{warning}");
-                            sleep(TIMEOUT).await;
-                        }
-                    }
+                Ok(Some(uuid)) if self.holds(|ctx| replaced::must_fence(ctx, &address, &uuid)) => {
+                    fence_replacement(conn.target(), &address, &uuid).await;
                 }
                 Err(error) if error.is_login_refused() => {
-                    if !std::mem::replace(&mut was_denied, true) {
+                    if !was_denied {
+                        was_denied = true;
                         warn!(event = "replaced", %error, "cannot check that the server at {address} is read-only");
                     }
                     sleep(RETRY_DELAY).await;
@@ -135,6 +138,26 @@ impl Addresses {
                 Ok(_) | Err(_) => {}
             }
             sleep(INTERVAL).await;
+        }
+    }
+}
+
+/// Fences the writable server `uuid`, which has taken a member's `address`, and warns about it. Pauses after a failure.
+async fn fence_replacement(target: &Target, address: &str, uuid: &str) {
+    let found = Message::new(format!(
+        "the server at {address} is not the recorded member, and was writable"
+    ));
+
+    let acknowledged = false;
+    match peer::fence(target, uuid, TIMEOUT, acknowledged).await {
+        Ok(()) => {
+            let warning = found.and("fenced it").with_hint("start its agent");
+            warn!(event = "replaced", uuid, "{warning}");
+        }
+        Err(error) => {
+            let warning = found.with_hint("SET PERSIST super_read_only=ON");
+            warn!(event = "replaced", uuid, %error, "{warning}");
+            sleep(TIMEOUT).await;
         }
     }
 }

@@ -20,6 +20,7 @@ const SLOW_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Polls the free space until the program ends.
 pub(crate) async fn watch_disk_space(server: ServerCell) {
     let _ = server.changes().wait_for(|server| server.facts.is_some()).await;
+
     loop {
         let files_and_uuid = server.inspect(|server| {
             let (facts, _) = server.facts.as_ref()?;
@@ -30,26 +31,28 @@ pub(crate) async fn watch_disk_space(server: ServerCell) {
             None => None,
         };
         server.update(|server| server.disk_space = disk_space);
+
+        // While the server is slow, the second wait ends at once.
         sleep(SLOW_POLL_INTERVAL).await;
         let mut changes = server.changes();
-        let _ = timeout(
-            POLL_INTERVAL,
-            changes.wait_for(|server| matches!(server.health, Health::Slow { .. })),
-        )
-        .await;
+        let server_is_slow = changes.wait_for(|server| matches!(server.health, Health::Slow { .. }));
+        let _ = timeout(POLL_INTERVAL, server_is_slow).await;
     }
 }
 
 /// Returns the disk with the least free space, or `None` if the files are not local or the query fails.
 fn fullest_disk(files: &ServerFiles, uuid: &str) -> Option<DiskSpace> {
     let datadir = Path::new(&files.datadir);
-    datadir::server_uuid(datadir).filter(|actual| actual == uuid)?;
+    if datadir::server_uuid(datadir).as_deref() != Some(uuid) {
+        return None;
+    }
+
     // A replica with a full relay log disk can neither receive nor acknowledge.
-    let logs = [&files.index, &files.relay]
+    let log_directories = [&files.index, &files.relay]
         .into_iter()
         .filter_map(|file| Path::new(file).parent());
     std::iter::once(datadir)
-        .chain(logs)
+        .chain(log_directories)
         .filter_map(|path| datadir::disk_space(path).ok())
         .min_by_key(|disk_space| disk_space.free)
 }

@@ -19,7 +19,7 @@ use crate::config::sections::Endpoint;
 use crate::os::mysqld::datadir::{self, DatadirError};
 use crate::os::mysqld::process::{FindError, Mysqld};
 use crate::store::{self, Persisted};
-use mysql_ha_core::model::facts::{ServerFacts, ServerFiles};
+use mysql_ha_core::model::facts::ServerFacts;
 use mysql_ha_core::model::records::{Role, Topology};
 use mysql_ha_core::model::server::Server;
 use mysql_ha_core::recovery::rewind::{FileId, LastSeen, WriteConditions};
@@ -30,53 +30,36 @@ pub(crate) async fn record_last_seen(ctx: TaskContext) {
     let open = move || Persisted::open(file, Some(|error| warn_not_recorded(error)));
     let Ok(file) = spawn_blocking(open).await else { return };
     let mut changes = ctx.shared.server.changes();
-    // Cached: disk access on every reading would cost a tenth of an idle agent's work.
-    let mut known: Option<(String, IncarnationInfo)> = None;
-    let mut warned = false;
+    let mut cache = IncarnationCache::default();
+
     while changes.changed().await.is_ok() {
         let (answers, facts) = {
             let server = changes.borrow_and_update();
-            (
-                is_responsive(&server),
-                server.facts.as_ref().map(|(facts, _)| facts.clone()),
-            )
+            let facts = server.facts.as_ref().map(|(facts, _)| facts.clone());
+            (is_responsive(&server), facts)
         };
         let Some(mysqld) = ctx.mysqld.borrow().clone() else {
             continue;
         };
-        if !answers {
-            // A killed process closes its connections shortly before its exit is visible.
-            sleep(EXIT_GRACE).await;
-        }
         // Failures after the exit do not show how mysqld ended.
-        if mysqld.has_exited() || (!answers && mysqld.is_terminated().await) {
+        if has_exited(&mysqld, answers).await {
             continue;
         }
+
         let node = ctx.shared.config.borrow().clone();
-        let Some(facts) = facts.filter(|facts| facts.incarnation == mysqld.incarnation(&node.boot_id)) else {
+        let Some(facts) = facts else { continue };
+        if facts.incarnation != mysqld.incarnation(&node.boot_id) {
+            continue;
+        }
+
+        let Some(mut info) = cache.get_or_read(&facts, &mysqld).await else {
             continue;
         };
-        if known
-            .as_ref()
-            .is_none_or(|(incarnation, _)| *incarnation != facts.incarnation)
-        {
-            let new_info = read_info(&facts, mysqld.clone()).await.unwrap_or_else(|error| {
-                if !std::mem::replace(&mut warned, true) {
-                    warn_not_recorded(&error);
-                }
-                None
-            });
-            known = new_info.map(|info| (facts.incarnation.clone(), info));
-        }
-        let Some((_, info)) = &known else { continue };
-        let ending = !answers && listener_closed(&ctx.config.mysql.endpoint()).await && !mysqld.has_exited();
-        let info = IncarnationInfo {
-            answers,
-            ending,
-            ..info.clone()
-        };
+        info.answers = answers;
+        info.ending = !answers && listener_closed(&ctx.config.mysql.endpoint()).await && !mysqld.has_exited();
+
         let topology = ctx.snapshot.borrow().topology.record().cloned();
-        let primary = ctx.shared.role() == Role::Primary;
+        let is_primary = ctx.shared.role() == Role::Primary;
         let stored = file.get();
         let record = last_seen(
             &node.name,
@@ -84,18 +67,30 @@ pub(crate) async fn record_last_seen(ctx: TaskContext) {
             &facts,
             info,
             topology.as_ref(),
-            primary,
+            is_primary,
             stored.as_ref(),
         );
         file.set(record.or(stored));
     }
 }
 
+/// Returns whether mysqld has exited. If it no longer answers, first gives the exit time to become visible.
+async fn has_exited(mysqld: &Arc<Mysqld>, answers: bool) -> bool {
+    if answers {
+        return mysqld.has_exited();
+    }
+
+    // A killed process closes its connections shortly before its exit is visible.
+    sleep(EXIT_GRACE).await;
+    mysqld.has_exited() || mysqld.is_terminated().await
+}
+
 fn warn_not_recorded(error: &dyn std::fmt::Display) {
     warn!(event = "not_noted", %error, "cannot record the server's state; 'prestart' will not rewind after a crash");
 }
 
-/// A clean shutdown closes the listener before any connection. A paused server keeps it open.
+/// Returns whether nothing listens at `endpoint`. A clean shutdown closes the listener before any connection, whereas a
+/// paused server keeps it open.
 async fn listener_closed(endpoint: &Endpoint) -> bool {
     match endpoint {
         Endpoint::Socket(socket) => matches!(Mysqld::from_socket(socket), Err(FindError::NoListener { .. })),
@@ -130,17 +125,50 @@ struct IncarnationInfo {
     ending: bool,
 }
 
-/// Reads the files, then checks that the process is alive. After its exit they could belong to a later incarnation.
+/// Caches [`read_info`]. Disk access on every reading would cost a tenth of an idle agent's work.
+#[derive(Default)]
+struct IncarnationCache {
+    /// The incarnation that `info` describes.
+    incarnation: String,
+    info: Option<IncarnationInfo>,
+    /// Whether a failure has been logged.
+    warned: bool,
+}
+
+impl IncarnationCache {
+    /// Returns the identity of the incarnation that `facts` were read from, or `None` if it cannot be read.
+    async fn get_or_read(&mut self, facts: &ServerFacts, mysqld: &Arc<Mysqld>) -> Option<IncarnationInfo> {
+        if self.info.is_some() && self.incarnation == facts.incarnation {
+            return self.info.clone();
+        }
+
+        let result = read_info(facts, mysqld.clone()).await;
+        if !self.warned
+            && let Err(error) = &result
+        {
+            self.warned = true;
+            warn_not_recorded(error);
+        }
+
+        self.incarnation.clone_from(&facts.incarnation);
+        self.info = result.ok().flatten();
+        self.info.clone()
+    }
+}
+
+/// Reads an incarnation's identity from its files. Returns `None` if their location or the process's uid is unknown. It
+/// also does if the process has exited by the end, because the files could then belong to a later incarnation.
 async fn read_info(facts: &ServerFacts, mysqld: Arc<Mysqld>) -> Result<Option<IncarnationInfo>, DatadirError> {
     let Some(files) = facts.files.clone() else {
         return Ok(None);
     };
     let Ok(owner) = mysqld.uid() else { return Ok(None) };
+
     let result = spawn_blocking(move || {
         let newest = datadir::newest_binary_log(Path::new(&files.index), Path::new(&files.datadir)).ok();
         let log = newest.and_then(|path| Some(path.file_name()?.to_str()?.to_owned()));
-        let file = datadir::file_id(Path::new(&files.temporary));
-        file.map(|file| IncarnationInfo {
+        let file = datadir::file_id(Path::new(&files.temporary))?;
+        Ok(IncarnationInfo {
             file,
             owner,
             log,
@@ -148,73 +176,86 @@ async fn read_info(facts: &ServerFacts, mysqld: Arc<Mysqld>) -> Result<Option<In
             ending: false,
         })
     });
+
     match result.await {
         Ok(result) if !mysqld.has_exited() => result.map(Some),
         _ => Ok(None),
     }
 }
 
-/// Builds the current record. `primary` is whether the agent has that role. `stored` is the previous record; if it
-/// describes an earlier incarnation, it only supplies `former`.
+/// Builds the current record, or returns `None` if the location of the server's files is unknown.
+///
+/// `stored` is the previous record. If it describes an earlier incarnation, it only supplies `former`.
 fn last_seen(
     name: &str,
     cluster: &str,
     facts: &ServerFacts,
     info: IncarnationInfo,
     topology: Option<&Topology>,
-    primary: bool,
+    has_primary_role: bool,
     stored: Option<&LastSeen>,
 ) -> Option<LastSeen> {
-    let waited = facts.semi_sync.waits_for_any().is_some();
+    let mut files = facts.files.clone()?;
+    files.owner = Some(info.owner);
+
     let same_server = stored.filter(|stored| stored.cluster == cluster && stored.server_uuid == facts.server_uuid);
-    let before = same_server.filter(|stored| stored.incarnation == info.file);
-    let as_primary = topology.filter(|topology| primary && topology.primary.as_deref() == Some(name));
-    let wrote = match as_primary {
-        Some(topology) => Some(WriteConditions {
+    let same_incarnation = same_server.filter(|stored| stored.incarnation == info.file);
+    let former = match same_incarnation {
+        Some(stored) => stored.former.clone(),
+        None => same_server.and_then(LastSeen::as_former),
+    };
+
+    let commits_wait = facts.semi_sync.waits_for_any().is_some();
+    let mut wrote = same_incarnation.and_then(|stored| stored.wrote);
+    if has_primary_role
+        && let Some(topology) = topology
+        && topology.primary.as_deref() == Some(name)
+    {
+        wrote = Some(WriteConditions {
             epoch: topology.epoch,
             lossless: topology.durability.is_enforced(),
-            waited,
-        }),
+            waited: commits_wait,
+        });
+    } else if !commits_wait && let Some(wrote) = &mut wrote {
         // Disabling semi-sync releases the waiting commits.
-        None => before.and_then(|before| before.wrote).map(|wrote| WriteConditions {
-            waited: wrote.waited && waited,
-            ..wrote
-        }),
-    };
-    let member = |uuid: &String| {
-        topology.is_some_and(|topology| topology.members.values().any(|member| member.server_uuid == *uuid))
-    };
-    let mut unmanaged_replicas: Vec<String> = facts.replicas.iter().filter(|uuid| !member(uuid)).cloned().collect();
-    // Containment disconnects them, but they may have received the commits that still wait.
-    if let Some(before) = before.filter(|_| !facts.super_read_only && facts.offline_mode) {
-        unmanaged_replicas.retain(|uuid| !before.unmanaged_replicas.contains(uuid));
-        unmanaged_replicas.extend_from_slice(&before.unmanaged_replicas);
+        wrote.waited = false;
     }
+
     Some(LastSeen {
         cluster: cluster.to_owned(),
         server_uuid: facts.server_uuid.clone(),
-        files: ServerFiles {
-            owner: Some(info.owner),
-            ..facts.files.clone()?
-        },
+        files,
         incarnation: info.file,
         synced: facts.synced_commits,
         wrote,
-        unmanaged_replicas,
+        unmanaged_replicas: unmanaged_replicas(facts, topology, same_incarnation),
         log: info.log,
         answers: info.answers,
-        ending: info.ending || before.is_some_and(|before| before.ending),
-        former: match before {
-            Some(before) => before.former.clone(),
-            None => same_server.and_then(LastSeen::as_former),
-        },
+        ending: info.ending || same_incarnation.is_some_and(|stored| stored.ending),
+        former,
     })
+}
+
+/// Returns the UUIDs of the server's replicas that are not members. `stored` is this incarnation's previous record.
+fn unmanaged_replicas(facts: &ServerFacts, topology: Option<&Topology>, stored: Option<&LastSeen>) -> Vec<String> {
+    let is_member = |uuid: &String| {
+        topology.is_some_and(|topology| topology.members.values().any(|member| member.server_uuid == *uuid))
+    };
+    let mut replicas: Vec<String> = facts.replicas.iter().filter(|uuid| !is_member(uuid)).cloned().collect();
+
+    // Containment disconnects the replicas, but they may have received the commits that still wait.
+    let is_contained = !facts.super_read_only && facts.offline_mode;
+    if is_contained && let Some(stored) = stored {
+        replicas.retain(|uuid| !stored.unmanaged_replicas.contains(uuid));
+        replicas.extend_from_slice(&stored.unmanaged_replicas);
+    }
+    replicas
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mysql_ha_core::model::facts::{SemiSync, SemiSyncSource};
+    use mysql_ha_core::model::facts::{SemiSync, SemiSyncSource, ServerFiles};
     use mysql_ha_core::recovery::rewind::FormerIncarnation;
 
     fn facts(waits: bool) -> ServerFacts {

@@ -3,6 +3,7 @@
 pub(crate) mod addresses;
 pub(crate) mod disk_space;
 pub mod diverged;
+mod errant_binlogs;
 pub(crate) mod last_seen;
 pub(crate) mod no_ops;
 pub(crate) mod rehearsal;

@@ -20,118 +20,173 @@ use crate::mysql::connection::{Connection, LazyConnection, Target};
 use crate::mysql::probe::rehearsal::{Failure, LocalServer, Login};
 use mysql_ha_core::model::facts::{IoThread, ServerFacts};
 use mysql_ha_core::model::message::Message;
-use mysql_ha_core::model::records::{Mode, Rehearsal, Rehearsals, SourceState, Topology};
+use mysql_ha_core::model::records::{Mode, Rehearsal, Rehearsals, ServerRecord, SourceState, Topology};
 use mysql_ha_core::model::snapshot::{ClusterSnapshot, Versioned};
 use mysql_ha_core::model::timing;
 
-/// The pause between rounds. With two attempts and the next publication, a break shows within 10 s.
+/// The pause between rounds. With two attempts and the next publication, a broken login shows within 10 s.
 const INTERVAL: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay of the round after a change of `topology`, so that it does not compete with a role change.
 const SETTLE_DELAY: Duration = Duration::from_millis(250);
+/// An agent counts as silent once it has missed this many reports.
+const MISSED_REPORTS: u32 = 3;
+/// How many intervals of missing GTIDs a message lists.
+const LISTED_INTERVALS: usize = 3;
 
 const RETRY_HINT: &str = "correct mysql.replication in agent.yaml and restart the agent, or run 'mysql-ha-agent \
      init' on that server to repair its accounts or certificate; the login is tried again after an account \
      statement or FLUSH LOCAL PRIVILEGES on that server";
 
-/// Runs until the program ends. `configs` changes with each rotation of secrets.
+/// Rehearses the agent's own login and, except in `observe` mode, the replication login at every other member. Runs
+/// until the program ends. `configs` changes with each rotation of secrets.
 pub(crate) async fn rehearse(ctx: TaskContext, configs: watch::Receiver<Config>) {
-    let (own, server, mut snapshots) = (ctx.target, ctx.shared.server, ctx.snapshot);
-    let (mut conn, mut peers, mut denied_at) = (LazyConnection::new(own.clone()), BTreeMap::new(), None);
-    let (rehearses, mut failed) = (configs.borrow().failover.mode != Mode::Observe, false);
-    server.update(|server| server.rehearsals = rehearses.then(Rehearsals::default));
+    let server = &ctx.shared.server;
+    let mut snapshots = ctx.snapshot.clone();
+    let mut local_check = LocalCheck {
+        target: &ctx.target,
+        server,
+        conn: LazyConnection::new(ctx.target.clone()),
+        last_read_failed: false,
+        denied_version: None,
+    };
+    let mut peers = BTreeMap::new();
+
+    let rehearses_peers = configs.borrow().failover.mode != Mode::Observe;
+    server.update(|server| server.rehearsals = rehearses_peers.then(Rehearsals::default));
+
     loop {
         let config = configs.borrow().clone();
         let snapshot = snapshots.borrow().clone();
-        let process = server
-            .inspect(|server| Some(server.facts.as_ref()?.0.incarnation.clone()))
-            .unwrap_or_default();
-        let local = LocalServer::read(&mut conn, &config.heartbeat.schema, &process, TIMEOUT).await;
-        if let Err(error @ MysqlError::AccessDenied { .. }) = &local {
-            report_own_login(&server, Some(error.message()));
-            denied_at = None;
-        }
-        let local = local.ok();
-        // The probes report why. Old results must not stand in for new ones.
-        if std::mem::replace(&mut failed, local.is_none()) && failed {
-            server.update(|server| {
-                server
-                    .rehearsals
-                    .iter_mut()
-                    .for_each(|rehearsals| rehearsals.results.clear())
-            });
-        }
-        check_own_login(&own, &server, local.as_ref(), &mut denied_at).await;
-        if let Some(local) = local.filter(|_| rehearses) {
-            server.update(|server| server.rehearsals.get_or_insert_default().source = local.state.clone());
-            let topology = snapshot
-                .topology
-                .present()
-                .filter(|topology| topology.record.primary.is_some());
-            if let Some(topology) = topology.filter(|_| snapshot.is_usable()) {
-                let facts = server.inspect(|server| server.facts.as_ref().map(|(facts, _)| facts.clone()));
-                let round = Round {
-                    config: &config,
-                    own: &own,
-                    local,
-                    facts,
-                    snapshot: &snapshot,
-                    topology,
-                };
-                let results = round.run(&mut peers).await;
-                server.update(|server| server.rehearsals.get_or_insert_default().results = results);
+
+        if let Some(local) = local_check.read_server(&config.heartbeat.schema).await {
+            local_check.check_login(&local).await;
+            if rehearses_peers {
+                server.update(|server| server.rehearsals.get_or_insert_default().source = local.state.clone());
+                rehearse_peers(&ctx, &config, &snapshot, local, &mut peers).await;
             }
         }
-        let version = |snapshot: &ClusterSnapshot| snapshot.topology.present().map(|topology| topology.version);
-        let changed = snapshots.wait_for(|next| version(next) != version(&snapshot));
-        if timeout(INTERVAL, changed).await.is_ok() {
+
+        let topology_changed = snapshots.wait_for(|next| topology_version(next) != topology_version(&snapshot));
+        if timeout(INTERVAL, topology_changed).await.is_ok() {
             sleep(SETTLE_DELAY).await;
         }
     }
 }
 
-/// Checks that the agent can still log in locally. After a denial it waits for an account to change.
-async fn check_own_login(
-    own: &Target,
-    server: &ServerCell,
-    local: Option<&LocalServer>,
-    denied_at: &mut Option<String>,
-) {
-    let Some(changes) = local
-        .map(|local| &local.state.accounts_version)
-        .filter(|now| Some(*now) != denied_at.as_ref())
-    else {
-        return;
-    };
-    let login = Connection::open(own, TIMEOUT).await;
-    server.update(|server| {
-        server
-            .service
-            .logins
-            .record(matches!(login, Err(MysqlError::Timeout { .. })))
-    });
-
-    let refused = match login {
-        Ok(mut conn) => {
-            let is_stale = has_stale_login(&mut conn, TIMEOUT).await;
-            server.update(|server| server.has_replaced_accounts = is_stale);
-            None
-        }
-        Err(error) => {
-            server.update(|server| server.has_replaced_accounts = false);
-            let Some(error) = Some(error).filter(MysqlError::is_login_refused) else {
-                return;
-            };
-            Some(error)
-        }
-    };
-    *denied_at = matches!(refused, Some(MysqlError::AccessDenied { .. })).then(|| changes.clone());
-    report_own_login(server, refused.map(|error| error.message()));
+fn topology_version(snapshot: &ClusterSnapshot) -> Option<i32> {
+    snapshot.topology.present().map(|topology| topology.version)
 }
 
-fn report_own_login(server: &ServerCell, refused: Option<Message>) {
-    if server.update(|server| std::mem::replace(&mut server.login_refused, refused.clone())) != refused {
-        match refused {
+/// Runs one round and publishes its results. Does nothing without a usable snapshot that names a primary.
+async fn rehearse_peers(
+    ctx: &TaskContext,
+    config: &Config,
+    snapshot: &ClusterSnapshot,
+    local: LocalServer,
+    peers: &mut BTreeMap<String, Peer>,
+) {
+    let Some(topology) = snapshot.topology.present() else {
+        return;
+    };
+    if topology.record.primary.is_none() || !snapshot.is_usable() {
+        return;
+    }
+
+    let server = &ctx.shared.server;
+    let facts = server.inspect(|server| server.facts.as_ref().map(|(facts, _)| facts.clone()));
+    let round = Round {
+        config,
+        local_target: &ctx.target,
+        local,
+        facts,
+        snapshot,
+        topology,
+    };
+
+    let results = round.run(peers).await;
+    server.update(|server| server.rehearsals.get_or_insert_default().results = results);
+}
+
+/// Reads the local server, and checks the agent's login to it.
+struct LocalCheck<'a> {
+    target: &'a Target,
+    server: &'a ServerCell,
+    conn: LazyConnection,
+    last_read_failed: bool,
+    /// The server's `accounts_version` when it denied the last login, if it did.
+    denied_version: Option<String>,
+}
+
+impl LocalCheck<'_> {
+    /// Reads what a round needs to know about the local server. Returns `None` on failure, and the probes report why.
+    async fn read_server(&mut self, schema: &str) -> Option<LocalServer> {
+        let incarnation = self.server.inspect(|server| match &server.facts {
+            Some((facts, _)) => facts.incarnation.clone(),
+            None => String::new(),
+        });
+        let result = LocalServer::read(&mut self.conn, schema, &incarnation, TIMEOUT).await;
+
+        if let Err(error @ MysqlError::AccessDenied { .. }) = &result {
+            self.report_login(Some(error.message()));
+            self.denied_version = None;
+        }
+
+        // Old results must not stand in for new ones, so the second failure in a row removes them.
+        if result.is_err() && self.last_read_failed {
+            self.server.update(|server| {
+                if let Some(rehearsals) = &mut server.rehearsals {
+                    rehearsals.results.clear();
+                }
+            });
+        }
+        self.last_read_failed = result.is_err();
+        result.ok()
+    }
+
+    /// Checks that the agent can still log in locally. After a denial it waits for an account to change.
+    async fn check_login(&mut self, local: &LocalServer) {
+        let accounts_version = &local.state.accounts_version;
+        if self.denied_version.as_ref() == Some(accounts_version) {
+            return;
+        }
+
+        let login = Connection::open(self.target, TIMEOUT).await;
+        let timed_out = matches!(login, Err(MysqlError::Timeout { .. }));
+        self.server.update(|server| server.service.logins.record(timed_out));
+
+        let refusal = match login {
+            Ok(mut conn) => {
+                let is_stale = has_stale_login(&mut conn, TIMEOUT).await;
+                self.server.update(|server| server.has_replaced_accounts = is_stale);
+                None
+            }
+            Err(error) => {
+                self.server.update(|server| server.has_replaced_accounts = false);
+                if !error.is_login_refused() {
+                    return;
+                }
+                Some(error)
+            }
+        };
+
+        self.denied_version = match refusal {
+            Some(MysqlError::AccessDenied { .. }) => Some(accounts_version.clone()),
+            _ => None,
+        };
+        self.report_login(refusal.map(|error| error.message()));
+    }
+
+    /// Publishes why the server refuses the agent's login, or `None` if it accepts it. Logs a change.
+    fn report_login(&self, refusal: Option<Message>) {
+        let previous = self
+            .server
+            .update(|server| std::mem::replace(&mut server.login_refused, refusal.clone()));
+        if previous == refusal {
+            return;
+        }
+
+        match refusal {
             Some(why) => warn!(event = "login_refused", %why, "MySQL rejects new logins"),
             None => info!(event = "login_accepted", "MySQL accepts logins again"),
         }
@@ -142,8 +197,10 @@ fn report_own_login(server: &ServerCell, refused: Option<Message>) {
 #[derive(Default)]
 struct Peer {
     attempt: Option<Attempt>,
-    /// What the member had published in the previous round.
+    /// The state that the member publishes for its replicas.
     source: Option<SourceState>,
+    /// The value of `source` one round earlier.
+    previous_source: Option<SourceState>,
     result: Option<Rehearsal>,
 }
 
@@ -155,9 +212,10 @@ struct Attempt {
     login: Login,
 }
 
+/// One test of whether the local server could replicate from each of the other members.
 struct Round<'a> {
     config: &'a Config,
-    own: &'a Target,
+    local_target: &'a Target,
     local: LocalServer,
     facts: Option<ServerFacts>,
     snapshot: &'a ClusterSnapshot,
@@ -165,155 +223,192 @@ struct Round<'a> {
 }
 
 impl Round<'_> {
+    /// Rehearses with all other members at once, and returns the results by name.
     async fn run(&self, peers: &mut BTreeMap<String, Peer>) -> BTreeMap<String, Rehearsal> {
-        let others = self
-            .topology
-            .record
-            .members
-            .keys()
-            .filter(|name| **name != self.config.name);
-        *peers = others
-            .map(|name| (name.clone(), peers.remove(name).unwrap_or_default()))
-            .collect();
-        let material = match self.own.tls() {
-            Some(files) => files.current().await.map(Some),
-            None => Ok(None),
-        };
-        let login = match &material {
-            Ok(material) => Ok(self
-                .local
-                .login(self.config.mysql.replication.tls, material.as_deref())
-                .await),
-            Err(error) => Err(error.message()),
-        };
+        let members = &self.topology.record.members;
+        peers.retain(|name, _| members.contains_key(name));
+        for name in members.keys() {
+            if *name != self.config.name {
+                peers.entry(name.clone()).or_default();
+            }
+        }
+
+        let login = self.channel_login().await;
         let rehearsals = peers.iter_mut().map(async |(name, peer)| {
             let result = match &login {
-                Ok(login) => self.toward(name, peer, login.as_ref()).await,
+                Ok(login) => self.rehearse_peer(name, peer, login.as_ref()).await,
                 Err(why) => Rehearsal::Refused(why.clone()),
             };
-            if let Rehearsal::Refused(why) = &result
-                && !matches!(peer.result, Some(Rehearsal::Refused(_)))
-            {
+
+            let was_refused = matches!(peer.result, Some(Rehearsal::Refused(_)));
+            if !was_refused && let Rehearsal::Refused(why) = &result {
                 warn!(event = "replication_account", server = %name, %why, "could not replicate from {name}");
             }
-            (name.clone(), peer.result.insert(result).clone())
+            peer.result = Some(result.clone());
+            (name.clone(), result)
         });
         join_all(rehearsals).await.into_iter().collect()
     }
 
-    async fn toward(&self, name: &str, peer: &mut Peer, login: Option<&Login>) -> Rehearsal {
-        let agent = self.snapshot.agents.get(name);
-        let server = agent.and_then(|agent| agent.record.server.as_ref());
-        let source = server.and_then(|server| Some(server.rehearsals.as_ref()?.source.clone()));
-        let previous = std::mem::replace(&mut peer.source, source);
+    /// Returns how the IO thread would log in, or `None` if the agent cannot do the same. Fails if the TLS files are
+    /// unusable.
+    async fn channel_login(&self) -> Result<Option<Login>, Message> {
+        let tls_material = match self.local_target.tls() {
+            Some(files) => Some(files.current().await.map_err(|error| error.message())?),
+            None => None,
+        };
+        let uses_tls = self.config.mysql.replication.tls;
+        Ok(self.local.login(uses_tls, tls_material.as_deref()).await)
+    }
+
+    /// Returns whether the local server could replicate from the member `name`.
+    async fn rehearse_peer(&self, name: &str, peer: &mut Peer, login: Option<&Login>) -> Rehearsal {
+        let server = self.published_server(name);
+        let rehearsals = server.and_then(|server| server.rehearsals.as_ref());
+        peer.previous_source = peer.source.take();
+        peer.source = rehearsals.map(|rehearsals| rehearsals.source.clone());
+
         // Where the agent cannot log in as the channel does, the channel itself is the only evidence.
         let channel = self.facts.as_ref().and_then(|facts| facts.channel.as_ref());
         if login.is_none() && channel.is_some_and(|channel| channel.io != IoThread::Yes) {
             return Rehearsal::Unproven("its IO thread is not connected, and its login cannot be rehearsed".into());
         }
-        // A server that has evicted us unlocks the account when it is promoted again.
-        let login = login.filter(|_| !self.topology.record.durability.is_locked_at(&self.config.name, name));
-        // It may come back with other accounts.
+
         if server.is_some_and(|server| !server.healthy) {
+            // The server may come back with other accounts.
             peer.attempt = None;
             return Rehearsal::Unproven("the server is unavailable".into());
         }
-        if let Some(login) = login {
-            // Only two replicas need recent evidence, and a standby's leader is one. The other pairs are prepared for the
-            // next role change.
-            let is_primary = |name: &str| self.topology.record.writer().is_some_and(|writer| writer == name);
-            let is_regular = server.is_some() && !is_primary(name) && !is_primary(&self.config.name);
-            self.log_in(name, peer, login, is_regular, previous.as_ref()).await;
-        }
-        match peer
-            .attempt
-            .as_ref()
-            .filter(|_| login.is_some())
-            .map(|attempt| &attempt.result)
-        {
-            Some(Err(Failure::Denied(why))) => return Rehearsal::Refused(why.clone().with_hint(RETRY_HINT)),
-            Some(Err(Failure::Refused(why))) => return Rehearsal::Refused(why.clone()),
-            Some(Err(Failure::NoAnswer(why))) => return Rehearsal::Unproven(why.clone()),
-            Some(Ok(()) | Err(Failure::Unverifiable)) | None => {}
-        }
-        let own = self
-            .snapshot
-            .agents
-            .get(&self.config.name)
-            .and_then(|agent| agent.record.server.as_ref());
-        if let Some((own, _)) = own.zip(server).filter(|(own, other)| own.server_id == other.server_id) {
-            let problem = format!("both have server_id {}", own.server_id);
-            return Rehearsal::Refused(Message::new(problem).with_hint("set a unique one"));
-        }
-        if agent.is_some_and(|agent| timing::has_missed(agent, 3, self.config.zookeeper.op_timeout * 2, now())) {
-            return Rehearsal::Silent;
-        }
-        // The previous round's state, because our own reading may be older than the latest purge.
-        previous
-            .and_then(|source| self.mismatch(&source))
-            .map_or(Rehearsal::Passed, Rehearsal::Refused)
-    }
 
-    /// Logs in, if that is due and can do no harm.
-    async fn log_in(
-        &self,
-        name: &str,
-        peer: &mut Peer,
-        login: &Login,
-        is_regular: bool,
-        previous: Option<&SourceState>,
-    ) {
-        let [changes, earlier] = [peer.source.as_ref(), previous].map(|source| Some(source?.accounts_version.clone()));
-        if let Some(last) = &peer.attempt {
-            let is_new_topology = last.topology_version != self.topology.version;
-            // Only a change on either side can end a denial. Several statements in a row count as one change.
-            let has_changed = changes.as_ref().map_or(is_new_topology, |_| {
-                changes != last.accounts_version && changes == earlier
-            });
-            let is_denied = matches!(last.result, Err(Failure::Denied(_) | Failure::Unverifiable));
-            if !(is_regular || is_new_topology) || (is_denied && !has_changed && *login == last.login) {
-                return;
+        // Skip the login at a server that has evicted us. It unlocks the account when it is promoted again.
+        let is_account_locked = self.topology.record.durability.is_locked_at(&self.config.name, name);
+        if !is_account_locked && let Some(login) = login {
+            if self.is_login_due(name, peer, login) {
+                self.log_in(name, peer, login).await;
+            }
+            match peer.attempt.as_ref().map(|attempt| &attempt.result) {
+                Some(Err(Failure::Denied(why))) => return Rehearsal::Refused(why.clone().with_hint(RETRY_HINT)),
+                Some(Err(Failure::Refused(why))) => return Rehearsal::Refused(why.clone()),
+                Some(Err(Failure::NoAnswer(why))) => return Rehearsal::Unproven(why.clone()),
+                Some(Ok(()) | Err(Failure::Unverifiable)) | None => {}
             }
         }
-        let (address, account) = (
-            &self.topology.record.members[name].address,
-            &self.config.mysql.replication,
-        );
-        let result = match self.own.account_at(address, &account.user, account.password.reveal()) {
+
+        self.check_published_state(name, peer)
+    }
+
+    /// Returns what the agent `name` has published about its server, if anything.
+    fn published_server(&self, name: &str) -> Option<&ServerRecord> {
+        self.snapshot.agents.get(name)?.record.server.as_ref()
+    }
+
+    /// Returns whether to log in to `name` in every round. Only two replicas need recent evidence, and a standby leader
+    /// counts as a replica. Other pairs log in after each change of `topology`, to prepare for the next role change.
+    fn needs_recent_login(&self, name: &str) -> bool {
+        let is_primary = |name: &str| self.topology.record.writer().is_some_and(|writer| writer == name);
+        self.published_server(name).is_some() && !is_primary(name) && !is_primary(&self.config.name)
+    }
+
+    /// Returns whether a login to `name` is due and can do no harm.
+    fn is_login_due(&self, name: &str, peer: &Peer, login: &Login) -> bool {
+        let Some(last) = &peer.attempt else {
+            return true;
+        };
+
+        let is_new_topology = last.topology_version != self.topology.version;
+        if !is_new_topology && !self.needs_recent_login(name) {
+            return false;
+        }
+
+        let was_denied = matches!(last.result, Err(Failure::Denied(_) | Failure::Unverifiable));
+        if !was_denied {
+            return true;
+        }
+
+        // Only a change on either side can end a denial.
+        if *login != last.login {
+            return true;
+        }
+        let Some(source) = &peer.source else {
+            return is_new_topology;
+        };
+
+        // Several account statements in a row count as one change, so wait until two rounds see the same version.
+        let version = Some(&source.accounts_version);
+        let previous_version = peer.previous_source.as_ref().map(|source| &source.accounts_version);
+        version != last.accounts_version.as_ref() && version == previous_version
+    }
+
+    /// Logs in to `name` with the replication account, and records the attempt in `peer`.
+    async fn log_in(&self, name: &str, peer: &mut Peer, login: &Login) {
+        let address = &self.topology.record.members[name].address;
+        let account = &self.config.mysql.replication;
+        let target = self
+            .local_target
+            .account_at(address, &account.user, account.password.reveal());
+
+        let result = match target {
             Ok(target) => match login.attempt(target.clone(), TIMEOUT).await {
-                // One slow answer is not a break.
-                Err(Failure::NoAnswer(_)) if is_regular => login.attempt(target, TIMEOUT).await,
+                // One slow answer does not show that the login is broken.
+                Err(Failure::NoAnswer(_)) if self.needs_recent_login(name) => login.attempt(target, TIMEOUT).await,
                 result => result,
             },
             Err(error) => Err(Failure::Refused(error.message())),
         };
-        let topology_version = self.topology.version;
+
         peer.attempt = Some(Attempt {
             result,
-            topology_version,
-            accounts_version: changes,
+            topology_version: self.topology.version,
+            accounts_version: peer.source.as_ref().map(|source| source.accounts_version.clone()),
             login: login.clone(),
         });
     }
 
+    /// Looks for obstacles other than the login, in what the agent `name` has published.
+    fn check_published_state(&self, name: &str, peer: &Peer) -> Rehearsal {
+        if let Some(local) = self.published_server(&self.config.name)
+            && let Some(other) = self.published_server(name)
+            && local.server_id == other.server_id
+        {
+            let problem = format!("both have server_id {}", local.server_id);
+            return Rehearsal::Refused(Message::new(problem).with_hint("set a unique one"));
+        }
+
+        let delivery_margin = self.config.zookeeper.op_timeout * 2;
+        if let Some(agent) = self.snapshot.agents.get(name)
+            && timing::has_missed(agent, MISSED_REPORTS, delivery_margin, now())
+        {
+            return Rehearsal::Silent;
+        }
+
+        // Use the previous round's state, because our own reading may be older than the latest purge.
+        if let Some(source) = &peer.previous_source
+            && let Some(why) = self.mismatch(source)
+        {
+            return Rehearsal::Refused(why);
+        }
+        Rehearsal::Passed
+    }
+
     /// Returns why attaching to `source` would fail although the login succeeds.
     fn mismatch(&self, source: &SourceState) -> Option<Message> {
-        if let Some(wanted) = self
-            .local
-            .unsupported_compression(source)
-            .filter(|_| !source.compression.is_empty())
+        if !source.compression.is_empty()
+            && let Some(wanted) = self.local.unsupported_compression(source)
         {
             let problem = format!("its protocol_compression_algorithms does not include the channel's ({wanted})");
             return Some(problem.into());
         }
+
         // The agent connects too, to compare GTIDs.
-        if source.requires_tls && self.own.tls().is_none() {
+        if source.requires_tls && self.local_target.tls().is_none() {
             return Some(Message::new("require_secure_transport is ON").with_hint("set mysql.tls in agent.yaml"));
         }
-        let missing = source
-            .purged
-            .subtract(&self.facts.as_ref()?.received())
-            .first_intervals(3);
-        (!missing.is_empty()).then(|| format!("it has purged binary logs that this replica needs ({missing})").into())
+
+        let received = self.facts.as_ref()?.received();
+        let missing = source.purged.subtract(&received).first_intervals(LISTED_INTERVALS);
+        if missing.is_empty() {
+            return None;
+        }
+        Some(format!("it has purged binary logs that this replica needs ({missing})").into())
     }
 }

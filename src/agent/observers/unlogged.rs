@@ -19,36 +19,41 @@ const PAUSE_FACTOR: u32 = 50;
 const MAX_PAUSE: Duration = Duration::from_secs(10);
 
 /// How many sessions one round looks at.
-const SESSIONS: usize = 20;
+const MAX_SESSIONS: usize = 20;
 
-/// Runs until the program ends.
+/// Maintains `Server::unlogged_write_at` until the program ends.
 pub(crate) async fn watch_unlogged_writes(ctx: TaskContext) {
     let server = &ctx.shared.server;
     let mut conn = LazyConnection::new(ctx.target.clone());
-    let mut last = Round::default();
+    let mut last_round = Round::default();
     let mut was_writable = false;
     let mut snapshots = ctx.snapshot.clone();
+
     loop {
         let started = Instant::now();
         let version = snapshots.borrow().topology.version();
         let is_writable = server.inspect(|server| server.facts.as_ref().is_some_and(|(facts, _)| facts.writable()));
-        // A script may load a dump and switch over at once.
+
+        // Check once more after writes are disabled, because a script may load a dump and switch over at once.
         if is_writable || was_writable {
-            match last.next(&mut conn).await {
-                Ok(sign) if server.inspect(|server| sign > server.unlogged_write_at) => {
-                    server.update(|server| server.unlogged_write_at = sign);
+            match last_round.advance(&mut conn).await {
+                Ok(latest_sign) => {
+                    if server.inspect(|server| latest_sign > server.unlogged_write_at) {
+                        server.update(|server| server.unlogged_write_at = latest_sign);
+                    }
                 }
-                Ok(_) => {}
                 Err(error) => debug!(%error, "cannot look for unlogged writes"),
             }
         }
         was_writable = is_writable;
 
-        // When `verify` records its result, look at once. The end of a session voids only what began before our last look.
+        // When `verify` records its result in `topology`, check at once. The end of a session invalidates only the
+        // comparisons that began before our last check.
+        let has_unlogged_sessions = !last_round.sessions.is_empty();
         let pause = (started.elapsed() * PAUSE_FACTOR).clamp(INTERVAL, MAX_PAUSE);
         tokio::select! {
             () = sleep(pause) => {}
-            Ok(_) = snapshots.wait_for(|next| next.topology.version() != version), if !last.sessions.is_empty() => {}
+            Ok(_) = snapshots.wait_for(|next| next.topology.version() != version), if has_unlogged_sessions => {}
         }
     }
 }
@@ -64,29 +69,30 @@ struct Round {
 }
 
 impl Round {
-    /// Returns the time of the latest sign.
-    async fn next(&mut self, conn: &mut LazyConnection) -> Result<Option<Wall>, MysqlError> {
+    /// Runs the next round. Returns the time of the latest sign of an unlogged write, or `None` if there is none.
+    async fn advance(&mut self, conn: &mut LazyConnection) -> Result<Option<Wall>, MysqlError> {
         let conn = conn.open(STATEMENT_TIMEOUT).await?;
         let counter = unlogged::read_counter(conn, STATEMENT_TIMEOUT).await?;
-        if counter.is_reliable && counter.last_set == self.counter.last_set && self.sessions.is_empty() {
+        let is_unchanged = counter.is_reliable && counter.last_set == self.counter.last_set;
+        if is_unchanged && self.sessions.is_empty() {
             return Ok(counter.last_set);
         }
 
         let at = clock::wall();
-        let sessions = unlogged::sessions(conn, &self.sessions, SESSIONS, STATEMENT_TIMEOUT).await?;
+        let sessions = unlogged::sessions(conn, &self.sessions, MAX_SESSIONS, STATEMENT_TIMEOUT).await?;
+
         let has_new_session = sessions.keys().any(|id| !self.sessions.contains(id));
-        let sign = if has_new_session && !counter.is_reliable {
-            // Its own time is rounded down, perhaps to before the last comparison.
+        let has_ended_session = self.sessions.iter().any(|id| !sessions.contains_key(id));
+        let latest_sign = if has_new_session && !counter.is_reliable {
+            // Use the current time. The session's own time is rounded down, perhaps to before the last comparison.
             Some(at.clone())
         } else {
-            // A session may have written between our last look and its end.
-            let has_ended = self.sessions.iter().any(|id| !sessions.contains_key(id));
-            sessions
-                .values()
-                .chain(&counter.last_set)
-                .chain(has_ended.then_some(&self.at))
-                .max()
-                .cloned()
+            let mut signs: Vec<&Wall> = sessions.values().chain(&counter.last_set).collect();
+            // A session may have written between our last check and its end.
+            if has_ended_session {
+                signs.push(&self.at);
+            }
+            signs.into_iter().max().cloned()
         };
 
         *self = Self {
@@ -94,6 +100,6 @@ impl Round {
             sessions: sessions.into_keys().collect(),
             at,
         };
-        Ok(sign)
+        Ok(latest_sign)
     }
 }

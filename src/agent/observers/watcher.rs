@@ -11,14 +11,14 @@ use crate::agent::context::TaskContext;
 use crate::agent::shared::now;
 use crate::local_server::mysqld::RESTART_TIME;
 use crate::local_server::target::tcp;
-use crate::mysql::probe::{Beat, Prober};
+use crate::mysql::probe::{Beat, ProbeResult, Prober};
 use crate::os::mysqld::process::Mysqld;
 use crate::os::mysqld::shutdown::{self, Shutdown};
 use mysql_ha_core::health::detector::{self, FailureDetector, Next, Outcome, SHUTTING_DOWN};
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::node_config::NodeConfig;
 use mysql_ha_core::model::records::Role;
-use mysql_ha_core::model::server::Health;
+use mysql_ha_core::model::server::{Health, Process};
 use mysql_ha_core::model::service::Window;
 use mysql_ha_core::model::time::Moment;
 use mysql_ha_core::report::status::is_silenced;
@@ -33,7 +33,7 @@ pub(crate) struct Watcher {
     detector: FailureDetector,
     ctx: TaskContext,
     watermarks: watch::Sender<GtidSet>,
-    /// When mysqld began to stop or the agent started, until mysqld answers.
+    /// When mysqld began to stop, or else when the agent started. `None` once mysqld has answered.
     restarting_since: Option<Moment>,
     /// The event that last described the server's health.
     logged: &'static str,
@@ -55,6 +55,7 @@ impl Watcher {
             stall_timeout: config.heartbeat.stall_timeout,
         });
         let prober = Prober::new(target.clone(), admin, config.heartbeat.schema.clone());
+
         Self {
             prober,
             detector,
@@ -65,23 +66,27 @@ impl Watcher {
         }
     }
 
-    /// Runs until the program ends.
+    /// Probes the server until the program ends. Between probes, reacts to changes of the mysqld process and the role.
     pub(crate) async fn run(mut self) {
         let mut decisions = self.ctx.shared.decision.clone();
-        let mut writes = false;
+        let mut wrote_heartbeats = false;
+
         loop {
             let started = Instant::now();
             self.probe_once().await;
             let due = self.next_probe(started, Instant::now());
+
             loop {
-                let exit = self.ctx.mysqld.borrow().clone();
-                let wake = self.detector.wake_at().map(|at| at.until(now()));
+                let mysqld = self.ctx.mysqld.borrow().clone();
+                let grace_left = self.detector.wake_at().map(|at| at.until(now()));
                 tokio::select! {
                     () = sleep_until(due) => break,
                     // Detect an exit without waiting for the next probe.
-                    () = wait_for_exit(exit), if !self.known_exited() => self.observe(Outcome::Exited),
+                    () = wait_for_exit(mysqld), if !self.known_exited() => self.observe(Outcome::Exited),
                     // `exit_grace` has passed.
-                    () = sleep(wake.unwrap_or(Duration::MAX)), if wake.is_some() => self.observe(Outcome::Exited),
+                    () = sleep(grace_left.unwrap_or(Duration::MAX)), if grace_left.is_some() => {
+                        self.observe(Outcome::Exited);
+                    }
                     // Probe a new process immediately.
                     Ok(()) = self.ctx.mysqld.changed() => {
                         let incarnation = self.ctx.incarnation();
@@ -91,8 +96,10 @@ impl Watcher {
                     }
                     // A new primary writes its first heartbeat immediately.
                     Ok(()) = decisions.changed() => {
-                        let write = self.ctx.shared.heartbeat_epoch().is_some();
-                        if write != std::mem::replace(&mut writes, write) && write {
+                        let writes_heartbeats = self.ctx.shared.heartbeat_epoch().is_some();
+                        let became_primary = writes_heartbeats && !wrote_heartbeats;
+                        wrote_heartbeats = writes_heartbeats;
+                        if became_primary {
                             break;
                         }
                     }
@@ -101,28 +108,27 @@ impl Watcher {
         }
     }
 
-    /// Regular probes keep a fixed rate. A retry waits from the end of the failed probe.
+    /// Returns when the next probe is due. Regular probes keep a fixed rate. A retry waits from the end of the failed
+    /// probe.
     fn next_probe(&self, started: Instant, ended: Instant) -> Instant {
         let TaskContext { config, shared, .. } = &self.ctx;
-        let writes = shared.heartbeat_epoch().is_some();
-        let is_target = shared
+        let writes_heartbeats = shared.heartbeat_epoch().is_some();
+        let is_switchover_target = shared
             .decision
             .borrow()
             .as_ref()
             .is_some_and(|decision| decision.target_probed_at.is_some());
+
         match self.detector.next() {
-            Next::Interval if writes => started + heartbeat_interval(&shared.config.borrow()),
-            Next::Interval if is_target => started + TARGET_PROBE_INTERVAL,
+            Next::Interval if writes_heartbeats => started + heartbeat_interval(&shared.config.borrow()),
+            Next::Interval if is_switchover_target => started + TARGET_PROBE_INTERVAL,
             Next::Interval => started + config.heartbeat.interval,
             Next::Retry => ended + config.heartbeat.retry_interval,
         }
     }
 
     fn known_exited(&self) -> bool {
-        matches!(
-            self.detector.process(),
-            mysql_ha_core::model::server::Process::Exited { .. }
-        )
+        matches!(self.detector.process(), Process::Exited { .. })
     }
 
     /// Runs one probe, and cancels it if mysqld exits.
@@ -132,54 +138,63 @@ impl Watcher {
             epoch,
         });
         let incarnation = self.ctx.incarnation();
-        let exit = self.ctx.mysqld.borrow().clone();
+        let mysqld = self.ctx.mysqld.borrow().clone();
         let known_exited = self.known_exited();
+
         let started = now();
         let probe = tokio::select! {
             probe = self.prober.probe(heartbeat_row.as_ref(), &incarnation, self.ctx.config.heartbeat.timeout) => probe,
-            () = wait_for_exit(exit), if !known_exited => {
+            () = wait_for_exit(mysqld), if !known_exited => {
                 self.observe(Outcome::Exited);
                 return;
             }
         };
-        self.ctx
-            .shared
-            .metrics
-            .probes
-            .observe(now().since(started).as_secs_f64());
+        let took = now().since(started);
+        self.ctx.shared.metrics.probes.observe(took.as_secs_f64());
+
+        let writes_heartbeats = heartbeat_row.is_some();
         if let Some(heartbeat) = &probe.heartbeat {
             self.watermarks.send_replace(heartbeat.executed.clone());
-        } else if heartbeat_row.is_none() {
-            // Otherwise a clone may replace this history before the next term.
-            let leads = self
-                .ctx
-                .shared
-                .decision
-                .borrow()
-                .as_ref()
-                .is_some_and(|decision| decision.leads_standby);
-            let executed = probe
-                .facts
-                .as_ref()
-                .filter(|_| leads)
-                .map(|(facts, _)| facts.executed.clone());
-            self.watermarks.send_replace(executed.unwrap_or_default());
+        } else if !writes_heartbeats {
+            self.watermarks.send_replace(self.watermark_without_heartbeat(&probe));
         }
+
+        let outcome = self.record_probe(probe, incarnation, writes_heartbeats).await;
+        let outcome = self.with_host_evidence(outcome).await;
+        let is_lingering = outcome == Outcome::Exited;
+        self.ctx.shared.server.update(|server| server.lingering = is_lingering);
+        self.observe(outcome);
+    }
+
+    /// Returns the watermark of a server that writes no heartbeats. For a standby leader, that is its executed set. For
+    /// any other server it is empty, because a clone may replace its history before it next becomes the primary.
+    fn watermark_without_heartbeat(&self, probe: &ProbeResult) -> GtidSet {
+        let decision = self.ctx.shared.decision.borrow().clone();
+        let is_standby_leader = decision.is_some_and(|decision| decision.leads_standby);
+
+        match &probe.facts {
+            Some((facts, _)) if is_standby_leader => facts.executed.clone(),
+            _ => GtidSet::new(),
+        }
+    }
+
+    /// Stores what a probe of `incarnation` has found in the server's state, and returns the probe's outcome.
+    async fn record_probe(&self, probe: ProbeResult, incarnation: String, writes_heartbeats: bool) -> Outcome {
         // The guard may have fenced while the agent was paused or cut off. Without its report, read-only would be
         // attributed to an operator and never lifted.
-        let fence_report = self
-            .ctx
-            .shared
-            .prepare_reading(probe.facts.as_ref().map(|(facts, _)| facts))
-            .await;
+        let facts = probe.facts.as_ref().map(|(facts, _)| facts);
+        let fence_report = self.ctx.shared.prepare_reading(facts).await;
+
         self.ctx.shared.server.update(|server| {
             server.unacknowledged = probe.unacknowledged;
             server.login_denied = matches!(probe.outcome, Outcome::Refused { login_denied: true, .. });
-            if heartbeat_row.is_none() {
+
+            if !writes_heartbeats {
                 server.service.commits = Window::default();
             } else if let Some(took) = probe.commit_time {
                 server.service.record_commit(took, server.commit_delay);
             }
+
             if probe.unlogged {
                 server.unlogged_in = Some(incarnation);
             }
@@ -187,6 +202,7 @@ impl Watcher {
                 server.unlogged_in = None;
                 server.record_heartbeat(heartbeat);
             }
+
             if let Some((facts, read_at)) = probe.facts {
                 server.take_reading(facts, read_at, fence_report.as_ref(), now());
             }
@@ -194,12 +210,7 @@ impl Watcher {
                 server.unsupported = probe.unsupported;
             }
         });
-        let outcome = self.with_host_evidence(probe.outcome).await;
-        self.ctx
-            .shared
-            .server
-            .update(|server| server.lingering = outcome == Outcome::Exited);
-        self.observe(outcome);
+        probe.outcome
     }
 
     /// Refines an outcome with what only the host can see: a full disk or a clean shutdown.
@@ -222,6 +233,7 @@ impl Watcher {
         }
     }
 
+    /// Returns how far a clean shutdown of mysqld has got. `None` if none is under way, or that cannot be determined.
     async fn shutdown_phase(&self) -> Option<Shutdown> {
         let pid = self
             .ctx
@@ -230,10 +242,15 @@ impl Watcher {
             .as_ref()
             .filter(|mysqld| !mysqld.has_exited())?
             .pid();
-        let phase = tokio::task::spawn_blocking(move || shutdown::phase(pid));
-        timeout(self.ctx.config.heartbeat.timeout, phase).await.ok()?.ok()?
+
+        let query = tokio::task::spawn_blocking(move || shutdown::phase(pid));
+        match timeout(self.ctx.config.heartbeat.timeout, query).await {
+            Ok(Ok(phase)) => phase,
+            _ => None,
+        }
     }
 
+    /// Feeds an outcome to the failure detector, and then publishes and logs the server's health.
     fn observe(&mut self, outcome: Outcome) {
         match outcome {
             Outcome::Exited | Outcome::ShuttingDown => self.restarting_since = self.restarting_since.or(Some(now())),
@@ -246,10 +263,12 @@ impl Watcher {
             }
             Outcome::Failure { .. } | Outcome::Stalled { .. } | Outcome::NewProcess => {}
         }
+
         let is_refusal = matches!(outcome, Outcome::Refused { .. });
         self.detector.observe(outcome, now());
         self.detector.tick(now());
-        // A failed primary loses its role as soon as that is published.
+
+        // Ask before publishing, because a failed primary loses its role as soon as its health is published.
         let is_expected = self.is_outage_expected();
         self.publish();
         self.log_health(is_refusal, is_expected);
@@ -257,31 +276,31 @@ impl Watcher {
 
     /// Returns whether an unavailable server needs no attention. The process monitor still warns about a crash.
     fn is_outage_expected(&self) -> bool {
-        let TaskContext {
-            config,
-            shared,
-            snapshot,
-            ..
-        } = &self.ctx;
+        let shared = &self.ctx.shared;
         if shared.role() == Role::Primary && !shared.is_paused() {
             return false;
         }
-        self.restarting_since
-            .is_some_and(|since| now().since(since) < RESTART_TIME)
+
+        let may_be_restarting = self
+            .restarting_since
+            .is_some_and(|since| now().since(since) < RESTART_TIME);
+        may_be_restarting
             || shared.server.inspect(|server| server.clone_record.is_some())
-            || is_silenced(&snapshot.borrow(), &config.name)
+            || is_silenced(&self.ctx.snapshot.borrow(), &self.ctx.config.name)
     }
 
+    /// Logs the server's health if it has changed. `is_refusal` is whether the server rejected the last probe's
+    /// connection, and `is_expected` is the result of [`Self::is_outage_expected`].
     fn log_health(&mut self, is_refusal: bool, is_expected: bool) {
         let health = self.ctx.shared.server.inspect(|server| server.health.clone());
         let is_primary = self.ctx.shared.role() == Role::Primary;
+        let was_slow = matches!(self.logged, "slow_probe" | "slow");
+
         let (event, text) = match health {
             Health::Unknown => return,
             Health::Healthy => ("healthy", "the server is healthy"),
             // A former primary stalls for up to a second while it disables semi-sync. Wait for a second slow probe.
-            Health::Slow { .. } if !is_primary && !matches!(self.logged, "slow_probe" | "slow") => {
-                ("slow_probe", "one probe was slow")
-            }
+            Health::Slow { .. } if !is_primary && !was_slow => ("slow_probe", "one probe was slow"),
             Health::Slow { .. } => ("slow", "the server is slow"),
             Health::Blocked { .. } => ("blocked", "the server is up, but writes are blocked"),
             _ if is_refusal => ("unreachable", "the server rejects the agent's connections"),
@@ -289,9 +308,11 @@ impl Watcher {
             Health::Failed { .. } if !is_expected => ("failed", "the server has failed"),
             Health::Failed { .. } | Health::Unreachable { .. } => ("unavailable", "the server is unavailable"),
         };
-        if std::mem::replace(&mut self.logged, event) == event {
+        if self.logged == event {
             return;
         }
+        self.logged = event;
+
         match health {
             Health::Unknown | Health::Healthy => info!(event, "{text}"),
             Health::Blocked { by } => warn!(event, %by, "{text}"),
@@ -302,9 +323,12 @@ impl Watcher {
         }
     }
 
+    /// Copies the failure detector's conclusions into the server's state.
     fn publish(&self) {
-        let (health, process) = (self.detector.health().clone(), self.detector.process());
+        let health = self.detector.health().clone();
+        let process = self.detector.process();
         let probe_retrying = self.detector.next() == Next::Retry;
+
         self.ctx.shared.server.update(|server| {
             server.probe_retrying = probe_retrying;
             server.recovering = self.detector.is_recovering();
@@ -323,8 +347,8 @@ impl Watcher {
 /// Returns the primary's heartbeat interval under the current configuration. Heartbeats also test semi-sync.
 fn heartbeat_interval(node: &NodeConfig) -> Duration {
     // With `degrade.check_period: 0`, `period` is two heartbeat intervals and has no effect here.
-    node.heartbeat_interval
-        .min(node.degrade.period.max(MIN_HEARTBEAT_INTERVAL))
+    let check_period = node.degrade.period.max(MIN_HEARTBEAT_INTERVAL);
+    node.heartbeat_interval.min(check_period)
 }
 
 /// Completes when the process exits. Never completes for an unknown process.

@@ -8,7 +8,7 @@ use tracing::error;
 
 use crate::agent::cluster::coordination::History;
 use crate::agent::context::TaskContext;
-use crate::agent::shared::{HTTP_THREAD, now};
+use crate::agent::shared::{HTTP_THREAD, Shared, now};
 use crate::config::Config;
 use crate::http::routes::{AgentState, route};
 use crate::http::server::{Endpoint, Handler, Limits, serve};
@@ -28,14 +28,53 @@ pub(crate) fn start(
     guard: watch::Receiver<Option<bool>>,
     history: History,
 ) -> watch::Sender<Option<Endpoint>> {
-    let (config, shared) = (&ctx.config, ctx.shared.clone());
-    // Clone the state, so that building a response never blocks a writer.
-    let handler: Handler = Arc::new(move |method, uri| {
+    let config = &ctx.config;
+    let handler = request_handler(ctx.shared.clone(), last_cycle, guard, history);
+    let (listen, endpoint) = watch::channel(None);
+    listen_at(&listen, config);
+
+    // Reserve half of the file descriptors for the rest of the agent.
+    let open_files = raise_open_files(2 * CONNECTIONS);
+    let max_connections = (open_files / 2).min(CONNECTIONS);
+    let limits = Limits {
+        connections: usize::try_from(max_connections).unwrap_or(1),
+        streams: 0,
+        timeout: REQUEST_TIMEOUT,
+    };
+
+    let server_name = server_header(&config.cluster, &config.name);
+    let thread = std::thread::Builder::new().name(HTTP_THREAD.to_owned()).spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .max_blocking_threads(1)
+            .build();
+        match runtime {
+            Ok(runtime) => runtime.block_on(serve(endpoint, server_name, limits, handler)),
+            Err(error) => error!(event = "http_failed", %error, "cannot start the HTTP server's runtime"),
+        }
+    });
+    if let Err(error) = thread {
+        error!(event = "http_failed", %error, "cannot start the HTTP server's thread");
+    }
+
+    listen
+}
+
+/// Returns a handler that answers each request from the agent's current state.
+fn request_handler(
+    shared: Shared,
+    last_cycle: watch::Receiver<Option<Arc<LoopSnapshot>>>,
+    guard: watch::Receiver<Option<bool>>,
+    history: History,
+) -> Handler {
+    Arc::new(move |method, uri| {
+        // Clone the state, so that building a response never blocks a writer.
         let last_cycle = last_cycle.borrow().clone();
         let history = history.borrow().clone();
         let guard = *guard.borrow();
         let server = shared.server.get();
         let node = shared.config.borrow().clone();
+
         let ages = clock::ages(node.renew_interval, node.op_timeout);
         let state = AgentState {
             last_cycle: last_cycle.as_deref(),
@@ -48,31 +87,7 @@ pub(crate) fn start(
             now: now(),
         };
         route(method, uri, &state).into()
-    });
-    let (listen, address) = watch::channel(None);
-    listen_at(&listen, config);
-    // Reserve half of the file descriptors for the rest of the agent.
-    let max_connections = (raise_open_files(2 * CONNECTIONS) / 2).min(CONNECTIONS);
-    let limits = Limits {
-        connections: usize::try_from(max_connections).unwrap_or(1),
-        streams: 0,
-        timeout: REQUEST_TIMEOUT,
-    };
-    let server_name = server_header(&config.cluster, &config.name);
-    let thread = std::thread::Builder::new().name(HTTP_THREAD.to_owned()).spawn(move || {
-        match tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .max_blocking_threads(1)
-            .build()
-        {
-            Ok(runtime) => runtime.block_on(serve(address, server_name, limits, handler)),
-            Err(error) => error!(event = "http_failed", %error, "cannot start the HTTP server's runtime"),
-        }
-    });
-    if let Err(error) = thread {
-        error!(event = "http_failed", %error, "cannot start the HTTP server's thread");
-    }
-    listen
+    })
 }
 
 /// Returns the value of the `Server` header.
@@ -82,12 +97,11 @@ pub(crate) fn server_header(cluster: &str, name: &str) -> String {
 
 /// Applies the configured listen address and host names.
 pub(crate) fn listen_at(listen: &watch::Sender<Option<Endpoint>>, config: &Config) {
+    let mut hosts = config.http.allowed_hosts.clone();
     // The host's own name often resolves to a loopback address.
-    let hosts = [
-        &config.http.allowed_hosts[..],
-        &[config.name.clone(), config.mysql.advertise.host.clone()],
-    ]
-    .concat();
+    hosts.push(config.name.clone());
+    hosts.push(config.mysql.advertise.host.clone());
+
     let endpoint = config.http.listen.as_ref().map(|address| Endpoint {
         address: address.to_string(),
         hosts,

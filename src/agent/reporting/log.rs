@@ -47,6 +47,7 @@ impl<S: Subscriber> Layer<S> for Log {
             ..Fields::default()
         };
         event.record(&mut fields);
+
         let metadata = event.metadata();
         self.0.put(Entry {
             at: jiff::Timestamp::now(),
@@ -58,7 +59,7 @@ impl<S: Subscriber> Layer<S> for Log {
 }
 
 /// Sets the epoch added to journal records that have no `epoch` field.
-pub(crate) fn in_epoch(epoch: u64) {
+pub(crate) fn set_epoch(epoch: u64) {
     EPOCH.store(epoch, Ordering::Relaxed);
 }
 
@@ -77,12 +78,17 @@ fn level_filter(level: LevelFilter) -> Targets {
 
 /// Starts logging at this level. Called once.
 pub(crate) fn start(level: LevelFilter, cluster: &str, name: &str) -> Log {
-    let log = Log(if connected_to_journal() {
+    let queue = if connected_to_journal() {
         let fields = [("CLUSTER", cluster.to_owned()), ("NAME", name.to_owned())];
-        Queue::start("log", QUEUE_CAPACITY, move || to_journal(fields))
+        Queue::start("log", QUEUE_CAPACITY, move || {
+            let mut journal = JournalWriter::new(fields);
+            move |entry, dropped| journal.write(entry, dropped)
+        })
     } else {
         Queue::start("log", QUEUE_CAPACITY, || to_stderr)
-    });
+    };
+
+    let log = Log(queue);
     tracing_subscriber::registry()
         .with(log.clone().with_filter(level_filter(level)))
         .init();
@@ -93,6 +99,7 @@ fn dropped_message(count: u64) -> String {
     format!("{count} log lines were dropped: the log destination was slow or unavailable")
 }
 
+/// Writes `entry` to stderr. `dropped` is the number of lines that were lost before it.
 fn to_stderr(entry: Entry, dropped: u64) {
     let mut stderr = std::io::stderr().lock();
     if dropped > 0 {
@@ -101,50 +108,78 @@ fn to_stderr(entry: Entry, dropped: u64) {
     let _ = stderr.write_all(entry.line().as_bytes());
 }
 
-/// Runs on the log thread, because connecting to the journal can block too. An unavailable journal must not stop the
-/// agent. Lines are dropped meanwhile, and their count is logged afterwards.
-fn to_journal(fields: [(&'static str, String); 2]) -> impl FnMut(Entry, u64) {
-    let find = move || {
-        JournalLog::new()
-            .ok()
-            .map(|journal| journal.with_extra_fields(fields.clone()))
-    };
-    let (mut journal, mut lost) = (find(), 0);
-    move |entry, dropped| {
-        lost += dropped;
-        if journal.is_none() {
-            journal = find();
-        }
-        let Some(journal) = &journal else {
-            // A container may provide stderr but not the journal socket.
-            return to_stderr(entry, std::mem::take(&mut lost));
+/// Writes to the journal. It is created on the log thread, because connecting can block too.
+///
+/// An unavailable journal must not stop the agent. Lines are dropped meanwhile, and their count is logged afterwards.
+struct JournalWriter {
+    /// The names and values of the fields that every record gets.
+    extra_fields: [(&'static str, String); 2],
+    /// `None` until connecting has succeeded.
+    journal: Option<JournalLog>,
+    /// The number of lost lines that have not been reported yet.
+    lost: u64,
+}
+
+impl JournalWriter {
+    fn new(extra_fields: [(&'static str, String); 2]) -> Self {
+        let mut writer = Self {
+            extra_fields,
+            journal: None,
+            lost: 0,
         };
-        if lost > 0 {
-            let pairs = vec![Pair {
-                name: "event",
-                value: "log_dropped".to_owned(),
-                is_string: true,
-            }];
-            let fields = Fields {
-                message: dropped_message(lost),
-                pairs,
-                epoch: 0,
-            };
-            if send(
-                journal,
-                &Entry {
-                    at: entry.at,
-                    level: Level::WARN,
-                    target: entry.target,
-                    fields,
-                },
-            )
-            .is_ok()
-            {
-                lost = 0;
+        writer.connect();
+        writer
+    }
+
+    fn connect(&mut self) {
+        if let Ok(journal) = JournalLog::new() {
+            self.journal = Some(journal.with_extra_fields(self.extra_fields.clone()));
+        }
+    }
+
+    /// Writes `entry`. `dropped` is the number of lines that the queue has dropped before it.
+    fn write(&mut self, entry: Entry, dropped: u64) {
+        self.lost += dropped;
+
+        if self.journal.is_none() {
+            self.connect();
+        }
+        let Some(journal) = &self.journal else {
+            // A container may provide stderr but not the journal socket.
+            to_stderr(entry, self.lost);
+            self.lost = 0;
+            return;
+        };
+
+        if self.lost > 0 {
+            let warning = dropped_warning(self.lost, &entry);
+            if send(journal, &warning).is_ok() {
+                self.lost = 0;
             }
         }
-        lost += u64::from(send(journal, &entry).is_err());
+        if send(journal, &entry).is_err() {
+            self.lost += 1;
+        }
+    }
+}
+
+/// Builds the warning that `count` lines were lost before `next`.
+fn dropped_warning(count: u64, next: &Entry) -> Entry {
+    let event = Pair {
+        name: "event",
+        value: "log_dropped".to_owned(),
+        is_string: true,
+    };
+    let fields = Fields {
+        message: dropped_message(count),
+        pairs: vec![event],
+        epoch: 0,
+    };
+    Entry {
+        at: next.at,
+        level: Level::WARN,
+        target: next.target,
+        fields,
     }
 }
 
@@ -156,7 +191,8 @@ fn send(journal: &JournalLog, entry: &Entry) -> std::io::Result<()> {
         Level::DEBUG => log::Level::Debug,
         Level::TRACE => log::Level::Trace,
     };
-    let text = entry.fields.text(false);
+    let text = entry.fields.text(Strings::Plain);
+
     let mut builder = log::Record::builder();
     builder.level(level).target(entry.target).key_values(&entry.fields);
     journal.journal_send(&builder.args(format_args!("{text}")).build())
@@ -176,7 +212,7 @@ impl Entry {
     fn line(&self) -> String {
         let text = self
             .fields
-            .text(true)
+            .text(Strings::Quoted)
             .replace(|c: char| c.is_control() && c != '\n', " ");
         format!("{:.6} {:>5} {text}\n", self.at, self.level)
     }
@@ -186,7 +222,7 @@ impl Entry {
 struct Fields {
     message: String,
     pairs: Vec<Pair>,
-    /// 0: not known.
+    /// The epoch at the time of the event, or 0 if unknown.
     epoch: u64,
 }
 
@@ -197,20 +233,31 @@ struct Pair {
     is_string: bool,
 }
 
+/// How the values of string fields are written.
+#[derive(Clone, Copy, PartialEq)]
+enum Strings {
+    Quoted,
+    Plain,
+}
+
 impl Fields {
     /// Returns the message, its fields and then one line per hint. By default `journalctl` shows no separate fields.
-    fn text(&self, quote_strings: bool) -> String {
-        let (problem, hints) = hint::split(&self.message);
-        let (mut text, mut hints) = (problem.to_owned(), hints.to_owned());
+    fn text(&self, strings: Strings) -> String {
+        let (problem, message_hints) = hint::split(&self.message);
+        let mut text = problem.to_owned();
+        let mut hints = message_hints.to_owned();
+
         for Pair { name, value, is_string } in &self.pairs {
-            let (value, more) = hint::split(value);
-            let _ = match quote_strings && *is_string {
-                true => write!(text, " {name}={value:?}"),
-                false => write!(text, " {name}={value}"),
-            };
+            let (value, value_hints) = hint::split(value);
+            if *is_string && strings == Strings::Quoted {
+                let _ = write!(text, " {name}={value:?}");
+            } else {
+                let _ = write!(text, " {name}={value}");
+            }
             // A value may come from a server, and must not begin a line of its own.
-            hints.push_str(&more.replace(char::is_control, " "));
+            hints.push_str(&value_hints.replace(char::is_control, " "));
         }
+
         text.push_str(&hint::on_own_line(&hints));
         text
     }
@@ -238,12 +285,12 @@ impl log::kv::Source for Fields {
         for pair in &self.pairs {
             visitor.visit_pair(Key::from_str(pair.name), Value::from(pair.value.as_str()))?;
         }
-        let has_epoch = self.epoch == 0 || self.pairs.iter().any(|pair| pair.name == "epoch");
-        if has_epoch {
-            Ok(())
-        } else {
-            visitor.visit_pair(Key::from_str("epoch"), Value::from(self.epoch))
+
+        let has_epoch_field = self.pairs.iter().any(|pair| pair.name == "epoch");
+        if self.epoch != 0 && !has_epoch_field {
+            visitor.visit_pair(Key::from_str("epoch"), Value::from(self.epoch))?;
         }
+        Ok(())
     }
 }
 
@@ -284,7 +331,10 @@ mod tests {
             pairs,
             epoch: 0,
         };
-        assert_eq!(fields.text(false), "cannot write error=full epoch=2\nhint: a\nhint: b");
+        assert_eq!(
+            fields.text(Strings::Plain),
+            "cannot write error=full epoch=2\nhint: a\nhint: b"
+        );
     }
 
     #[test]

@@ -20,27 +20,39 @@ impl RoleChanges {
         if !view.snapshot.complete {
             return;
         }
-        let first = self.epoch.is_none();
+
+        let is_first_observation = self.epoch.is_none();
         self.count_epoch(view, metrics);
-        self.count_switchover(view, metrics, first);
+
+        let request = view.snapshot.switchover.record();
+        let switchover = request.map(|request| (request.operation.clone(), request.progress));
+        if switchover != self.switchover && !is_first_observation {
+            Self::count_failed_switchover(view, metrics);
+        }
+        self.switchover = switchover;
     }
 
-    /// The new primary's agent counts an epoch once `topology` names it.
+    /// Counts a new epoch once `topology` names this agent's server as its primary.
     fn count_epoch(&mut self, view: &View, metrics: &Metrics) {
-        let topology = view.snapshot.topology.record();
-        let Some(topology) = topology.filter(|topology| topology.primary.is_some()) else {
-            self.epoch
-                .get_or_insert(topology.map_or(0, |topology| topology.epoch.saturating_sub(1)));
+        let Some(topology) = view.snapshot.topology.record() else {
+            self.epoch.get_or_insert(0);
             return;
         };
-        let before = self.epoch.replace(topology.epoch);
-        if before.is_none_or(|before| before >= topology.epoch) || topology.primary.as_ref() != Some(&view.config.name)
-        {
+        let Some(primary) = &topology.primary else {
+            // A role change that is under way at the first observation is counted when it ends.
+            self.epoch.get_or_insert(topology.epoch.saturating_sub(1));
+            return;
+        };
+
+        let is_new_epoch = self.epoch.is_some_and(|previous| previous < topology.epoch);
+        self.epoch = Some(topology.epoch);
+        if !is_new_epoch || *primary != view.config.name {
             return;
         }
+
         match topology.reason {
             Reason::Switchover | Reason::SiteSwitchover => metrics.switchovers.with_label_values(&["done"]).inc(),
-            // Not failovers. `count_switchover` counts an undone switchover.
+            // These are not failovers. `count_failed_switchover` counts an undone switchover.
             Reason::Adopted
             | Reason::Bootstrap
             | Reason::Restored
@@ -53,16 +65,15 @@ impl RoleChanges {
         }
     }
 
-    /// The original primary's agent counts a refused or undone switchover.
-    fn count_switchover(&mut self, view: &View, metrics: &Metrics, first: bool) {
-        let request = view.snapshot.switchover.record();
-        let current = request.map(|request| (request.operation.clone(), request.progress));
-        if std::mem::replace(&mut self.switchover, current.clone()) == current || first {
-            return;
-        }
-        let Some(request) = request.filter(|request| request.from == view.config.name && !request.after_loss) else {
+    /// Counts a refused or undone switchover, if this agent's server was the original primary.
+    fn count_failed_switchover(view: &View, metrics: &Metrics) {
+        let Some(request) = view.snapshot.switchover.record() else {
             return;
         };
+        if request.from != view.config.name || request.after_loss {
+            return;
+        }
+
         match request.progress {
             Progress::Refused => metrics.switchovers.with_label_values(&["refused"]).inc(),
             Progress::Undone => metrics.switchovers.with_label_values(&["undone"]).inc(),
