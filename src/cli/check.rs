@@ -2,67 +2,81 @@
 
 use crate::check::report::{Report, RuleResult, Verdict};
 
+// The exit codes of a Nagios plugin.
+const NAGIOS_OK: u8 = 0;
+const NAGIOS_WARNING: u8 = 1;
+const NAGIOS_CRITICAL: u8 = 2;
+const NAGIOS_UNKNOWN: u8 = 3;
+
 /// Renders failures, then warnings, then a count. `verbose` also lists the rules that passed.
 pub(crate) fn text(report: &Report, verbose: bool) -> String {
-    let with = |verdict: Verdict| report.findings.iter().filter(move |finding| finding.verdict == verdict);
-    let mut text = String::new();
-    for (verdict, label) in [
-        (Verdict::Fail, "FAIL"),
-        (Verdict::Warn, "WARN"),
-        (Verdict::Pass, "pass"),
-    ] {
-        for finding in with(verdict).filter(|_| verbose || verdict != Verdict::Pass) {
-            text.push_str(&format!("{label}  {:<22}  {}\n", finding.rule, finding.message.text()));
-            for hint in finding.best_hints() {
-                text.push_str(&format!("      hint: {hint}\n"));
-            }
-        }
+    let mut text = section(report, Verdict::Fail, "FAIL");
+    text.push_str(&section(report, Verdict::Warn, "WARN"));
+    if verbose {
+        text.push_str(&section(report, Verdict::Pass, "pass"));
     }
-    let [failed, warned, passed] = [Verdict::Fail, Verdict::Warn, Verdict::Pass].map(|kind| with(kind).count());
+
+    let failed = findings_with(report, Verdict::Fail).count();
+    let warned = findings_with(report, Verdict::Warn).count();
+    let passed = findings_with(report, Verdict::Pass).count();
     let plural = if warned == 1 { "" } else { "s" };
     text.push_str(&format!("{failed} failed, {warned} warning{plural}, {passed} passed\n"));
     text
 }
 
+/// Renders each finding that has this `verdict`: a line that starts with `label`, then its hints.
+fn section(report: &Report, verdict: Verdict, label: &str) -> String {
+    let mut text = String::new();
+    for finding in findings_with(report, verdict) {
+        text.push_str(&format!("{label}  {:<22}  {}\n", finding.rule, finding.message.text()));
+        for hint in finding.best_hints() {
+            text.push_str(&format!("      hint: {hint}\n"));
+        }
+    }
+    text
+}
+
+fn findings_with(report: &Report, verdict: Verdict) -> impl Iterator<Item = &RuleResult> {
+    report.findings.iter().filter(move |finding| finding.verdict == verdict)
+}
+
 /// Returns a Nagios exit code and one line with the worst finding and the names of the others. An unreachable
 /// server is CRITICAL. UNKNOWN (3) is for a check that cannot run, as with an unreadable configuration.
 pub(crate) fn nagios(report: &Report) -> (u8, String) {
+    // A member in maintenance raises no alert.
     if let Some(finding) = report.findings.iter().find(|finding| finding.rule == "maintenance") {
-        return (0, format!("OK: {}\n", finding.message));
+        return (NAGIOS_OK, format!("OK: {}\n", finding.message));
     }
-    let mut problems = report
+
+    let mut problems: Vec<&RuleResult> = report
         .findings
         .iter()
         .filter(|finding| finding.verdict != Verdict::Pass)
-        .collect::<Vec<_>>();
+        .collect();
     // The sort is stable, so ties keep their order.
     problems.sort_by_key(|finding| (std::cmp::Reverse(finding.verdict), nagios_rank(finding)));
     let Some((worst, others)) = problems.split_first() else {
-        return (0, format!("OK: {} rules\n", report.findings.len()));
+        return (NAGIOS_OK, format!("OK: {} rules\n", report.findings.len()));
     };
-    let (code, status) = if worst.verdict == Verdict::Fail {
-        (2, "CRITICAL")
-    } else {
-        (1, "WARNING")
-    };
-    let mut others: Vec<&str> = others
+
+    let mut other_rules: Vec<&str> = others
         .iter()
         .map(|finding| finding.rule)
         .filter(|rule| *rule != worst.rule)
         .collect();
-    others.dedup();
-    let others = if others.is_empty() {
-        String::new()
+    other_rules.dedup();
+
+    let mut summary = format!("{}: {}", worst.rule, worst.message);
+    if !other_rules.is_empty() {
+        summary.push_str(&format!("; also: {}", other_rules.join(", ")));
+    }
+    let summary = single_line(&summary);
+
+    if worst.verdict == Verdict::Fail {
+        (NAGIOS_CRITICAL, format!("CRITICAL: {summary}\n"))
     } else {
-        format!("; also: {}", others.join(", "))
-    };
-    (
-        code,
-        format!(
-            "{}\n",
-            single_line(&format!("{status}: {}: {}{others}", worst.rule, worst.message))
-        ),
-    )
+        (NAGIOS_WARNING, format!("WARNING: {summary}\n"))
+    }
 }
 
 /// The order of findings with equal verdicts in the Nagios line: write availability, then failover risks.
@@ -89,10 +103,10 @@ fn nagios_rank(finding: &RuleResult) -> usize {
 
 /// Returns the Nagios UNKNOWN result (exit code 3) with `text` on one line.
 pub(crate) fn unknown(text: &str) -> (u8, String) {
-    (3, format!("UNKNOWN: {}\n", single_line(text)))
+    (NAGIOS_UNKNOWN, format!("UNKNOWN: {}\n", single_line(text)))
 }
 
-/// Also removes `|`, which starts performance data in Nagios output.
+/// Replaces line breaks with spaces, and also `|`, which starts performance data in Nagios output.
 fn single_line(text: &str) -> String {
     text.replace(['\n', '|'], " ")
 }

@@ -31,18 +31,17 @@ pub(crate) fn documents(dir: &Path) -> Result<String, SubcommandError> {
 fn write(dir: &Path) -> io::Result<()> {
     let mut command = Cli::command();
     command.build();
-    let pages = dir.join("man");
-    fs::create_dir_all(&pages)?;
-    write_pages(&command, &pages)?;
-    for (shell, name) in SHELLS {
-        let dir = dir.join(shell.to_string());
-        fs::create_dir_all(&dir)?;
-        clap_complete::generate(
-            shell,
-            &mut Cli::command(),
-            "mysql-ha-agent",
-            &mut File::create(dir.join(name))?,
-        );
+
+    let man_dir = dir.join("man");
+    fs::create_dir_all(&man_dir)?;
+    write_pages(&command, &man_dir)?;
+
+    for (shell, file_name) in SHELLS {
+        let shell_dir = dir.join(shell.to_string());
+        fs::create_dir_all(&shell_dir)?;
+
+        let mut file = File::create(shell_dir.join(file_name))?;
+        clap_complete::generate(shell, &mut Cli::command(), "mysql-ha-agent", &mut file);
     }
     Ok(())
 }
@@ -53,8 +52,13 @@ fn write_pages(command: &Command, dir: &Path) -> io::Result<()> {
         .section(SECTION)
         .manual("MySQL failover agent")
         .generate_to(dir)?;
-    let mut subcommands = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
-    subcommands.try_for_each(|subcommand| write_pages(subcommand, dir))
+
+    for subcommand in command.get_subcommands() {
+        if !subcommand.is_hide_set() {
+            write_pages(subcommand, dir)?;
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

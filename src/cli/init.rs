@@ -3,11 +3,12 @@
 use super::check;
 use crate::init::Outcome;
 
-/// Renders what follows the plan.
+/// Renders the end of the output: the result of `check`, a verdict and the next steps. A dry run has none of these.
 pub(crate) fn text(outcome: &Outcome) -> String {
     let Some(report) = &outcome.check else {
         return "\nDry run: nothing was changed.\n".to_owned();
     };
+
     let verdict = match &outcome.unfinished {
         Some(why) => format!("NOT FINISHED: {why}\n"),
         None if outcome.changed => "All steps are done, and the agent is running.\n".to_owned(),
@@ -18,6 +19,7 @@ pub(crate) fn text(outcome: &Outcome) -> String {
         .iter()
         .map(|text| format!("  - {}\n", text.replace('\n', "\n    ")))
         .collect();
+
     format!(
         "\nResult of 'check':\n{}\n{verdict}\nNext:\n{next}",
         check::text(report, false)

@@ -5,13 +5,12 @@ mod check;
 mod documents;
 mod init;
 mod output;
-mod restore;
 mod status;
 
 use std::fmt::Display;
 use std::process::ExitCode;
 
-use args::{Cli, CliCommand, ConfigCommand, InitArgs, MaintenanceCommand, StandbyCommand};
+use args::{Cli, CliCommand, ConfigCommand, InitArgs, MaintenanceCommand, PromoteArgs, RestoreArgs, StandbyCommand};
 use clap::{CommandFactory, FromArgMatches};
 use output::printer::{Printer, to_json};
 use output::screen::{Screen, print_stderr};
@@ -46,36 +45,44 @@ fn cannot_start(cli: &Cli, why: impl Display) -> ExitCode {
     if !matches!(cli.subcommand, CliCommand::Check { nagios: true, .. }) {
         return Exit::Usage.into();
     }
-    print_nagios(check::unknown(text.lines().next().unwrap_or_default()))
+
+    let first_line = text.lines().next().unwrap_or_default();
+    print_nagios(check::unknown(first_line))
 }
 
 /// Loads the configuration and runs the subcommand.
 fn start(cli: &Cli) -> ExitCode {
     let out = &Printer::new(cli.json);
+
+    // These subcommands need no configuration.
     match &cli.subcommand {
-        CliCommand::Documents { folder } => {
-            return documents::documents(folder).map_or_else(fail, |it| out.done(&it));
-        }
-        CliCommand::NodeZone { node } => return crate::init::node_zone(node).map_or_else(fail, |it| out.done(&it)),
+        CliCommand::Documents { folder } => return print_result(out, documents::documents(folder)),
+        CliCommand::NodeZone { node } => return print_result(out, crate::init::node_zone(node)),
         CliCommand::Init(args) => return block_on(cli, init_command(cli, args, out)),
-        // The package's scripts and mysqld's unit also run on a host that is not set up.
-        CliCommand::Config(_) | CliCommand::Prestart { .. } | CliCommand::Prestop | CliCommand::Preremove => {}
-        _ if crate::init::is_pending(&cli.config) => {
-            let problem = format!(
-                "this host is not set up yet: {} is the unedited example",
-                cli.config.display()
-            );
-            let hint = "run 'mysql-ha-agent init' on a database host (see 'init --help'), or edit the file";
-            return cannot_start(cli, Message::new(problem).with_hint(hint));
-        }
         _ => {}
     }
+
+    // The package's scripts and mysqld's unit also run on a host that is not set up.
+    let runs_before_setup = matches!(
+        cli.subcommand,
+        CliCommand::Config(_) | CliCommand::Prestart { .. } | CliCommand::Prestop | CliCommand::Preremove
+    );
+    if !runs_before_setup && crate::init::is_pending(&cli.config) {
+        let problem = format!(
+            "this host is not set up yet: {} is the unedited example",
+            cli.config.display()
+        );
+        let hint = "run 'mysql-ha-agent init' on a database host (see 'init --help'), or edit the file";
+        return cannot_start(cli, Message::new(problem).with_hint(hint));
+    }
+
     match config::load_as(&cli.config, cli.subcommand.program()) {
         Ok(config) => block_on(cli, run_subcommand(cli, &config, out)),
         Err(errors) => cannot_start(cli, errors),
     }
 }
 
+/// Runs `command` on a runtime that suits the subcommand, prints its error if any, and returns the exit code.
 fn block_on(cli: &Cli, command: impl Future<Output = Result<ExitCode, SubcommandError>>) -> ExitCode {
     let runtime = match cli.subcommand {
         // One thread keeps the guard small, and it makes no blocking calls.
@@ -88,26 +95,30 @@ fn block_on(cli: &Cli, command: impl Future<Output = Result<ExitCode, Subcommand
         Ok(runtime) => runtime,
         Err(error) => return cannot_start(cli, format!("cannot start the async runtime: {error}")),
     };
+
     let code = runtime.block_on(command).unwrap_or_else(fail);
+
     // A hung task, for example on a paused mysqld, must not block the exit.
     runtime.shutdown_background();
     code
 }
 
+/// Runs a subcommand that needs the configuration, and prints its result. The caller prints an error.
 async fn run_subcommand(cli: &Cli, config: &Config, out: &Printer) -> Result<ExitCode, SubcommandError> {
-    let (json, path) = (cli.json, &cli.config);
     if cli.subcommand.changes_the_cluster() {
         session::check_not_a_copy(config)?;
     }
-    let done = |text: String| out.done(&text);
-    let promoted = |result: promote::Promoted| out.show(&result, &result.text, Exit::Done);
-    Ok(match &cli.subcommand {
+
+    let path = &cli.config;
+    let code = match &cli.subcommand {
         CliCommand::Run => serve(config, crate::agent::run::run(config.clone(), path)).await,
         CliCommand::Guard => serve(config, crate::guard::run::run(config.clone(), path)).await,
         CliCommand::Route => serve(config, crate::route::run(config.clone())).await,
-        CliCommand::Check { nagios: true, .. } => print_nagios(check::nagios(
-            &monitor::check_within(monitor::TIME_LIMIT, config, path).await,
-        )),
+
+        CliCommand::Check { nagios: true, .. } => {
+            let report = monitor::check_within(monitor::TIME_LIMIT, config, path).await;
+            print_nagios(check::nagios(&report))
+        }
         CliCommand::Check { verbose, .. } => {
             let report = crate::check::check(config, path).await;
             out.show(&report, &check::text(&report, *verbose), report.exit())
@@ -118,88 +129,52 @@ async fn run_subcommand(cli: &Cli, config: &Config, out: &Printer) -> Result<Exi
         }
         CliCommand::Status { all: true, .. } => {
             let clusters = fleet::summaries(config).await?;
-            out.show(
-                &clusters,
-                &fleet::text(&clusters, Screen::of_stdout(false).colours),
-                fleet::exit(&clusters),
-            )
+            let text = fleet::text(&clusters, Screen::of_stdout(false).colours);
+            out.show(&clusters, &text, fleet::exit(&clusters))
         }
-        CliCommand::Status { watch, .. } => status_command(config, json, *watch).await?,
+        CliCommand::Status { watch, .. } => status_command(config, cli.json, *watch).await?,
         CliCommand::History { last } => history_command(config, out, last.get()).await?,
-        CliCommand::Promote(args) if args.dry_run => {
-            let plan = promote::dry_run(config, args.options()).await?;
-            out.show(
-                &plan,
-                &plan.text(),
-                if plan.refused.is_some() {
-                    Exit::Refused
-                } else {
-                    Exit::Done
-                },
-            )
-        }
-        CliCommand::Promote(args) => promoted(promote::promote(config, args.options(), args.timeout, out).await?),
+        CliCommand::Config(ConfigCommand::Show) => show_config(config, cli.json),
+        CliCommand::Config(ConfigCommand::Test) => out.done(&config_test::would_start(config)?),
+
+        CliCommand::Promote(args) => promote_command(config, args, out).await?,
         CliCommand::Handover => match promote::handover(config, out).await? {
-            promote::HandoverOutcome::Promoted(result) => promoted(result),
-            promote::HandoverOutcome::NotPrimary(why) => done(format!("{why}\n")),
+            promote::HandoverOutcome::Promoted(promoted) => out.show(&promoted, &promoted.text, Exit::Done),
+            promote::HandoverOutcome::NotPrimary(why) => out.done(&format!("{why}\n")),
         },
-        CliCommand::Config(ConfigCommand::Show) => {
-            // YAML is data, so its values must not be split into hints.
-            let _ = Screen::default().show(&if json {
-                to_json(&config.masked())
-            } else {
-                config.masked_yaml()
-            });
-            Exit::Done.into()
-        }
-        CliCommand::Config(ConfigCommand::Test) => done(config_test::would_start(config)?),
-        CliCommand::Maintenance(MaintenanceCommand::On(args)) => {
-            done(maintenance::on(config, &args.request(), out).await?)
-        }
-        CliCommand::Maintenance(MaintenanceCommand::Off(args)) => {
-            done(maintenance::off(config, args.name.as_deref(), args.timeout, out).await?)
-        }
-        CliCommand::Maintenance(MaintenanceCommand::Shutdown) => done(maintenance::before_shutdown(config).await),
-        CliCommand::Pause { length, reason } => done(pause::pause(config, *length, reason.as_deref()).await?),
-        CliCommand::Resume => done(pause::resume(config).await?),
+        CliCommand::Maintenance(command) => out.done(&maintenance_command(config, command, out).await?),
+        CliCommand::Pause { length, reason } => out.done(&pause::pause(config, *length, reason.as_deref()).await?),
+        CliCommand::Resume => out.done(&pause::resume(config).await?),
         CliCommand::Fence => {
             let output = fence::fence(config).await?;
             out.show(&output, &output.text, Exit::Done)
         }
-        CliCommand::Unfence => done(fence::unfence(config)?),
-        CliCommand::Prestart { dry_run } => {
-            let report = prestart::prestart(config, *dry_run).await;
-            if !json && report.exit() != Exit::Done {
-                print_stderr(&report.text());
-                return Ok(report.exit().into());
-            }
-            out.show(&report, &report.text(), report.exit())
-        }
-        CliCommand::Prestop => done(prestop::prestop(config, out).await?),
-        CliCommand::Preremove => done(preremove::preremove(config)?),
-        CliCommand::Leave => done(leave::leave_cluster(config, out).await?),
-        CliCommand::Rotate(args) => done(rotate::rotate(&args.options(), config.clone(), path, out).await?),
-        CliCommand::Standby(command) => done(standby_command(config, command, out).await?),
-        CliCommand::Bootstrap => done(bootstrap::bootstrap(config).await?),
-        CliCommand::Remove { names } => done(remove::remove(config, names, out).await?),
-        CliCommand::Rejoin(args) => done(rejoin::rejoin(config, &args.options(), out).await?),
-        CliCommand::Restore(args) => match args.search() {
-            Some(search) => {
-                let report = crate::restore::find::find(config, &search, out).await?;
-                out.show(&report, &report.text(), Exit::Done)
-            }
-            None => done(Box::pin(crate::restore::restore(config, &args.options(), out)).await?),
-        },
+        CliCommand::Unfence => out.done(&fence::unfence(config)?),
+
+        CliCommand::Prestart { dry_run } => prestart_command(cli, config, *dry_run, out).await,
+        CliCommand::Prestop => out.done(&prestop::prestop(config, out).await?),
+        CliCommand::Preremove => out.done(&preremove::preremove(config)?),
+
+        CliCommand::Leave => out.done(&leave::leave_cluster(config, out).await?),
+        CliCommand::Rotate(args) => out.done(&rotate::rotate(&args.options(), config.clone(), path, out).await?),
+        CliCommand::Standby(command) => out.done(&standby_command(config, command, out).await?),
+        CliCommand::Bootstrap => out.done(&bootstrap::bootstrap(config).await?),
+        CliCommand::Remove { names } => out.done(&remove::remove(config, names, out).await?),
+        CliCommand::Rejoin(args) => out.done(&rejoin::rejoin(config, &args.options(), out).await?),
+        CliCommand::Restore(args) => restore_command(config, args, out).await?,
+
         CliCommand::Init(_) | CliCommand::Documents { .. } | CliCommand::NodeZone { .. } => {
             unreachable!("these need no configuration")
         }
-    })
+    };
+    Ok(code)
 }
 
 /// Starts logging, then runs `service` to completion. Futures are lazy, so it cannot log too early.
 async fn serve(config: &Config, service: impl Future<Output = Result<(), SubcommandError>>) -> ExitCode {
     let log =
         crate::agent::reporting::log::start(LevelFilter::from_level(config.log.level), &config.cluster, &config.name);
+
     let exit = match service.await {
         Ok(()) => Exit::Done,
         Err(error) => {
@@ -217,9 +192,79 @@ fn print_nagios((code, line): (u8, String)) -> ExitCode {
     ExitCode::from(code)
 }
 
+/// Prints a subcommand's text or its error, and returns the exit code.
+fn print_result(out: &Printer, result: Result<String, SubcommandError>) -> ExitCode {
+    match result {
+        Ok(text) => out.done(&text),
+        Err(error) => fail(error),
+    }
+}
+
+/// Prints `error` to stderr, and returns its exit code.
 fn fail(error: SubcommandError) -> ExitCode {
     print_stderr(&error.to_string());
     error.exit.into()
+}
+
+/// Prints the configuration with its secrets masked.
+fn show_config(config: &Config, json: bool) -> ExitCode {
+    let text = if json {
+        to_json(&config.masked())
+    } else {
+        config.masked_yaml()
+    };
+
+    // YAML is data, so it bypasses the printer, which would split its values into hints.
+    let _ = Screen::default().show(&text);
+    Exit::Done.into()
+}
+
+async fn promote_command(config: &Config, args: &PromoteArgs, out: &Printer) -> Result<ExitCode, SubcommandError> {
+    if args.dry_run {
+        let plan = promote::dry_run(config, args.options()).await?;
+        let exit = if plan.refused.is_some() {
+            Exit::Refused
+        } else {
+            Exit::Done
+        };
+        return Ok(out.show(&plan, &plan.text(), exit));
+    }
+
+    let promoted = promote::promote(config, args.options(), args.timeout, out).await?;
+    Ok(out.show(&promoted, &promoted.text, Exit::Done))
+}
+
+async fn maintenance_command(
+    config: &Config,
+    command: &MaintenanceCommand,
+    out: &Printer,
+) -> Result<String, SubcommandError> {
+    match command {
+        MaintenanceCommand::On(args) => maintenance::on(config, &args.request(), out).await,
+        MaintenanceCommand::Off(args) => maintenance::off(config, args.name.as_deref(), args.timeout, out).await,
+        MaintenanceCommand::Shutdown => Ok(maintenance::before_shutdown(config).await),
+    }
+}
+
+/// Runs `prestart`. The report of a failure goes to stderr, unless it is JSON.
+async fn prestart_command(cli: &Cli, config: &Config, dry_run: bool, out: &Printer) -> ExitCode {
+    let report = prestart::prestart(config, dry_run).await;
+    if !cli.json && report.exit() != Exit::Done {
+        print_stderr(&report.text());
+        return report.exit().into();
+    }
+
+    out.show(&report, &report.text(), report.exit())
+}
+
+async fn restore_command(config: &Config, args: &RestoreArgs, out: &Printer) -> Result<ExitCode, SubcommandError> {
+    if let Some(search) = args.search() {
+        let report = crate::restore::find::find(config, &search, out).await?;
+        return Ok(out.show(&report, &report.text(), Exit::Done));
+    }
+
+    let text = Box::pin(crate::restore::restore(config, &args.options(), out)).await?;
+    Ok(out.done(&text))
 }
 
 async fn init_command(cli: &Cli, args: &InitArgs, out: &Printer) -> Result<ExitCode, SubcommandError> {
@@ -242,6 +287,8 @@ async fn standby_command(config: &Config, command: &StandbyCommand, out: &Printe
     }
 }
 
+/// Prints the cluster's status once, or repeatedly with `watch`. If ZooKeeper is unreachable, a database host prints
+/// the state of its local lease instead.
 async fn status_command(config: &Config, json: bool, watch: bool) -> Result<ExitCode, SubcommandError> {
     let mut tree = loop {
         let error = match session::open(config).await {
@@ -260,6 +307,7 @@ async fn status_command(config: &Config, json: bool, watch: bool) -> Result<Exit
             return Ok(error.exit.into());
         }
     };
+
     let node = session::node_config(config, "status")?;
     let screen = Screen::of_stdout(watch && !json);
     loop {
@@ -269,16 +317,20 @@ async fn status_command(config: &Config, json: bool, watch: bool) -> Result<Exit
         } else {
             status::text(&status, screen.colours)
         };
+
         // Stop on a closed pipe (`| head`).
-        if screen.show(&text).is_err() || !watch {
+        let shown = screen.show(&text);
+        if shown.is_err() || !watch {
             return Ok(status::exit(&status).into());
         }
         tree.changed().await;
     }
 }
 
+/// Prints the `last` role changes.
 async fn history_command(config: &Config, out: &Printer, last: usize) -> Result<ExitCode, SubcommandError> {
     let mut tree = session::open(config).await?;
+
     // One slow ZooKeeper server is not an outage. Give the session time to move to another.
     let deadline = tokio::time::Instant::now() + session::connect_timeout(config);
     let mut history = tree.writer.history(last).await;
@@ -286,6 +338,7 @@ async fn history_command(config: &Config, out: &Printer, last: usize) -> Result<
         tree.changed().await;
         history = tree.writer.history(last).await;
     }
+
     let records = history.map_err(|why| {
         let message = why.context("cannot read the history from ZooKeeper");
         SubcommandError::new(Exit::ZooKeeperUnreachable, message)

@@ -37,66 +37,77 @@ pub(crate) async fn bootstrap(config: &Config) -> Result<String, SubcommandError
     let mut tree = session::open(config).await?;
     let facts = read_facts(config).await?;
     let candidate = session::node_config(config, "bootstrap")?;
+
     let topology = first(&candidate, &tree.now(), &facts, clock::wall()).map_err(refused)?;
-    let state = store::agent_state(config).try_read().map_err(refused)?;
-    let link = state
-        .and_then(|state| state.controller.link)
-        .map(|link| link.with_role(link.generation, link.standby));
-    let topology = match link {
-        Some(link) if link.standby => sides::as_standby(&topology, link, topology.reason, clock::wall()),
-        link => Topology { link, ..topology },
+    let topology = with_persisted_link(config, topology)?;
+
+    let write = Write {
+        purpose: Purpose::Adopt,
+        ops: vec![Op::Create(Path::Topology, Record::Topology(Box::new(topology)))],
     };
-    let ops = vec![Op::Create(Path::Topology, Record::Topology(Box::new(topology)))];
-    session::stored(
-        tree.writer
-            .commit(&Write {
-                purpose: Purpose::Adopt,
-                ops,
-            })
-            .await,
-    )?;
+    session::stored(tree.writer.commit(&write).await)?;
+
     wait_for_promotion(config, &mut tree).await
 }
 
-async fn read_facts(config: &Config) -> Result<ServerFacts, SubcommandError> {
-    let mut conn = LazyConnection::new(own_target(config));
-    match facts::once(&mut conn, &config.heartbeat.schema, QUERY_TIMEOUT).await {
-        Ok(Reading::Facts(facts)) => match problems::settings(&facts, config.failover.durability)
-            .into_iter()
-            .next()
-        {
-            Some(ineligible) => Err(refused(ineligible.why)),
-            None => Ok(*facts),
-        },
-        Ok(Reading::Unsupported(why)) => Err(refused(why)),
-        Err(error) => Err(SubcommandError::new(Exit::MysqlUnreachable, error)),
+/// Gives `topology` the link to another site that the agent's state file records, so that a standby stays a standby.
+fn with_persisted_link(config: &Config, topology: Topology) -> Result<Topology, SubcommandError> {
+    let state = store::agent_state(config).try_read().map_err(refused)?;
+    let persisted = state.and_then(|state| state.controller.link);
+
+    // Keep the role, but drop the state of any operation that was in progress.
+    let link = persisted.map(|link| link.with_role(link.generation, link.standby));
+    match link {
+        Some(link) if link.standby => Ok(sides::as_standby(&topology, link, topology.reason, clock::wall())),
+        link => Ok(Topology { link, ..topology }),
     }
 }
 
-/// Waits for the agent to promote the server.
-async fn wait_for_promotion(config: &Config, tree: &mut Tree) -> Result<String, SubcommandError> {
-    let primary = |snapshot: &ClusterSnapshot| {
-        let topology = snapshot.topology.record()?;
-        (topology.primary.as_deref() == Some(config.name.as_str())).then_some(topology.epoch)
+/// Reads the local server's state. Refuses a server that is unsupported, or whose settings make it ineligible.
+async fn read_facts(config: &Config) -> Result<ServerFacts, SubcommandError> {
+    let mut conn = LazyConnection::new(own_target(config));
+    let facts = match facts::once(&mut conn, &config.heartbeat.schema, QUERY_TIMEOUT).await {
+        Ok(Reading::Facts(facts)) => *facts,
+        Ok(Reading::Unsupported(why)) => return Err(refused(why)),
+        Err(error) => return Err(SubcommandError::new(Exit::MysqlUnreachable, error)),
     };
-    match tree.wait(PROMOTION_TIMEOUT, primary).await {
-        Some(epoch) => Ok(format!(
-            "{} is the primary of '{}' in epoch {epoch}; other servers join by replicating from {}\n",
-            config.name, config.cluster, config.mysql.advertise
-        )),
-        None => Err(roll_back(config, tree).await),
+
+    let problems = problems::settings(&facts, config.failover.durability);
+    if let Some(problem) = problems.into_iter().next() {
+        return Err(refused(problem.why));
     }
+    Ok(facts)
+}
+
+/// Waits for the agent to promote the server, and describes the result. Rolls back after a timeout.
+async fn wait_for_promotion(config: &Config, tree: &mut Tree) -> Result<String, SubcommandError> {
+    let epoch_as_primary = |snapshot: &ClusterSnapshot| {
+        let topology = snapshot.topology.record()?;
+        let is_primary = topology.primary.as_ref() == Some(&config.name);
+        is_primary.then_some(topology.epoch)
+    };
+    let Some(epoch) = tree.wait(PROMOTION_TIMEOUT, epoch_as_primary).await else {
+        return Err(roll_back(config, tree).await);
+    };
+
+    Ok(format!(
+        "{} is the primary of '{}' in epoch {epoch}; other servers join by replicating from {}\n",
+        config.name, config.cluster, config.mysql.advertise
+    ))
 }
 
 /// Deletes the new `topology` after a timeout, unless an agent has changed it.
 async fn roll_back(config: &Config, tree: &Tree) -> SubcommandError {
-    let (name, seconds) = (&config.name, PROMOTION_TIMEOUT.as_secs());
+    let name = &config.name;
+    let seconds = PROMOTION_TIMEOUT.as_secs();
+    let why = format!("{name} did not become the primary within {seconds} s");
+
     // Version 0 is ours. A claim would have incremented it.
     let write = Write {
         purpose: Purpose::Adopt,
         ops: vec![Op::Delete(Path::Topology, 0)],
     };
-    let why = format!("{name} did not become the primary within {seconds} s");
+
     match tree.writer.commit(&write).await {
         Outcome::Done { .. } => SubcommandError::new(
             Exit::No,

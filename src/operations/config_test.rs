@@ -16,15 +16,19 @@ use mysql_ha_core::model::records::Mode;
 pub(crate) fn would_start(config: &Config) -> Result<String, SubcommandError> {
     trusted_directories(config)?;
     mysqld::check_process(config)?;
+
     // The running agent already has the lock file open, so only a new process would hit this error.
     store::check_lock_file(&config.state_dir).map_err(refused)?;
+
     let agent_id = format!("{}-{}", config.cluster, config.name);
     let agent_pid = store::lock_holder(&config.state_dir);
     for lease in local_lease::leases_here(&config.run_dir) {
         if lease.of == agent_id && config.failover.mode == Mode::Observe {
             return Err(refused(observed_primary()));
         }
-        if lease.of != agent_id && Some(lease.pid) == agent_pid {
+
+        let is_renamed = lease.of != agent_id && Some(lease.pid) == agent_pid;
+        if is_renamed {
             let why = Message::new(format!(
                 "cannot rename the primary's agent from {} to {agent_id} while it holds the lease",
                 lease.of
@@ -33,6 +37,7 @@ pub(crate) fn would_start(config: &Config) -> Result<String, SubcommandError> {
             return Err(refused(why));
         }
     }
+
     Ok("the agent and the guard can start with this configuration\n".to_owned())
 }
 

@@ -57,75 +57,95 @@ pub(crate) enum Lease {
 /// Fences the local server, escalating as far as necessary.
 pub(crate) async fn fence(config: &Config) -> Result<FenceOutput, SubcommandError> {
     mysqld::check_process(config)?;
+
     // Check first: the marker makes the agent release the lease, after which we could not tell that it held one.
     let held_lease = may_write_for(config).is_some();
+
+    // Each of these steps runs even if the one before has failed.
     let marked = store::manual_fence(&config.state_dir).write(&());
     let fenced = escalate(config).await;
-    let (lease, mut rest) = wait_for_release(config, held_lease).await;
+    let (lease, mut consequences) = wait_for_release(config, held_lease).await;
+
     if let Err(error) = &marked {
         let risk = Message::new("a running agent may make the server writable again")
             .with_hint("systemctl stop mysql-ha-agent");
-        rest = format!("FENCE MARKER NOT WRITTEN: {error}\n{risk}\n{rest}");
+        consequences = format!("FENCE MARKER NOT WRITTEN: {error}\n{risk}\n{consequences}");
     }
+
     // A failure prints the whole report too, with each hint below its own line.
-    let (server, fence_step, text) =
-        fenced.map_err(|error| SubcommandError::new(error.exit, format!("{error}\n{rest}")))?;
-    let output = FenceOutput {
-        server,
-        fence_step,
-        marked: marked.is_ok(),
-        lease,
-        text: format!("{text}\n{rest}"),
-    };
-    if output.marked {
-        Ok(output)
-    } else {
-        Err(SubcommandError::new(Exit::No, output.text))
+    let fenced = fenced.map_err(|error| SubcommandError::new(error.exit, format!("{error}\n{consequences}")))?;
+    let text = format!("{}\n{consequences}", fenced.description);
+    if marked.is_err() {
+        return Err(SubcommandError::new(Exit::No, text));
     }
+
+    Ok(FenceOutput {
+        server: fenced.state,
+        fence_step: fenced.last_step.map(FenceStep::code),
+        marked: true,
+        lease,
+        text,
+    })
 }
 
-/// Returns the server's state, the last step that was needed, and a description.
-async fn escalate(config: &Config) -> Result<(&'static str, Option<&'static str>, Message), SubcommandError> {
+/// A server that no longer accepts writes.
+struct FencedServer {
+    /// `read_only` or `dead`.
+    state: &'static str,
+    /// The last fencing step that was needed, if any.
+    last_step: Option<FenceStep>,
+    description: Message,
+}
+
+/// Runs the fencing steps until the server is read-only or dead. After an error, it may still be writable.
+async fn escalate(config: &Config) -> Result<FencedServer, SubcommandError> {
     let mut process = mysqld::watch_process(config);
-    let is_found = timeout(FIND_TIMEOUT, process.wait_for(Option::is_some))
-        .await
-        .is_ok_and(|result| result.is_ok());
+    let search = process.wait_for(Option::is_some);
+    let is_process_found = matches!(timeout(FIND_TIMEOUT, search).await, Ok(Ok(_)));
+
     let mut fence = mysqld::fence(config, process);
-    let open = fence.keep_open(config.fencing.budget.max(Duration::from_secs(1))).await;
-    if let (Err(error), false) = (&open, is_found) {
+    let connect_timeout = config.fencing.budget.max(Duration::from_secs(1));
+    let connected = fence.keep_open(connect_timeout).await;
+    if !is_process_found && let Err(error) = &connected {
         let message = error.message().map_text(|why| {
             format!(
                 "cannot connect to mysqld or find its process: {why}\n\
-             the fence marker tells a running agent to make the server read-only as soon as it can"
+                 the fence marker tells a running agent to make the server read-only as soon as it can"
             )
         });
         return Err(SubcommandError::new(Exit::MysqlUnreachable, message));
     }
-    let report = fence.escalate(config.fencing.budget, IfBlocked::Kill, || true).await;
+
+    let is_still_wanted = || true;
+    let report = fence
+        .escalate(config.fencing.budget, IfBlocked::Kill, is_still_wanted)
+        .await;
     let problems = Message::merge(report.problems);
-    let (server, text) = match report.fenced {
-        Fenced::ReadOnly => ("read_only", "the server is read-only"),
-        Fenced::Dead => (
-            "dead",
-            "mysqld was killed or had already exited; it will restart read-only",
-        ),
+
+    match report.fenced {
+        Fenced::ReadOnly => Ok(FencedServer {
+            state: "read_only",
+            last_step: report.fence_step,
+            description: with_problems("the server is read-only".into(), problems),
+        }),
+        Fenced::Dead => Ok(FencedServer {
+            state: "dead",
+            last_step: report.fence_step,
+            description: with_problems(
+                "mysqld was killed or had already exited; it will restart read-only".into(),
+                problems,
+            ),
+        }),
         // Not expected: a manual fence neither is cancelled nor stops at containment.
-        Fenced::Withdrawn | Fenced::Contained => {
-            return Err(SubcommandError::new(
-                Exit::Unknown,
-                "fencing was cancelled before it completed",
-            ));
-        }
+        Fenced::Withdrawn | Fenced::Contained => Err(SubcommandError::new(
+            Exit::Unknown,
+            "fencing was cancelled before it completed",
+        )),
         Fenced::Failed(error) => {
             let why = with_problems(error, problems).context("THE SERVER MAY STILL BE WRITABLE");
-            return Err(SubcommandError::new(Exit::Unknown, why));
+            Err(SubcommandError::new(Exit::Unknown, why))
         }
-    };
-    Ok((
-        server,
-        report.fence_step.map(FenceStep::code),
-        with_problems(text.into(), problems),
-    ))
+    }
 }
 
 /// Appends the problems of a fence to its result, in parentheses.
@@ -141,55 +161,75 @@ pub(super) fn with_problems(result: Message, problems: Option<Message>) -> Messa
     result
 }
 
-/// Waits for the agent to release the lease. `held_lease` is whether it held it before the fence.
+/// Waits for the agent to release the lease. Returns what became of the lease, and a description of the consequences.
+/// `held_lease` is whether the agent held it before the fence.
 async fn wait_for_release(config: &Config, held_lease: bool) -> (Lease, String) {
     let Ok(mut tree) = session::open(config).await else {
         let text = "ZooKeeper is unreachable: if this server holds the lease, failover waits until the lease is \
              released or expires\n";
         return (Lease::Unknown, text.to_owned());
     };
-    let holds_lease = |snapshot: &ClusterSnapshot| snapshot.master.record().is_some_and(|it| it.name == config.name);
+
+    let holds_lease = |snapshot: &ClusterSnapshot| {
+        snapshot
+            .master
+            .record()
+            .is_some_and(|master| master.name == config.name)
+    };
     let held_lease = held_lease || holds_lease(&tree.now());
     tree.until(RELEASE_TIMEOUT, |snapshot| !holds_lease(snapshot)).await;
+
     let snapshot = tree.now();
-    let lease = match (held_lease, holds_lease(&snapshot)) {
-        (_, true) => Lease::Held,
-        (true, false) => Lease::GivenUp,
-        (false, false) => Lease::NotHeld,
+    let lease = if holds_lease(&snapshot) {
+        Lease::Held
+    } else if held_lease {
+        Lease::GivenUp
+    } else {
+        Lease::NotHeld
     };
     (lease, role_consequence(&config.name, lease, &snapshot))
 }
 
 /// Describes the effect on the primary role and what happens next.
 fn role_consequence(name: &str, lease: Lease, snapshot: &ClusterSnapshot) -> String {
-    let topology = snapshot.topology.record();
-    let other_primary = topology
-        .and_then(|topology| topology.primary.as_deref())
-        .filter(|primary| *primary != name);
-    let others = || {
-        snapshot
-            .agents
-            .values()
-            .map(|node| &node.record)
-            .filter(|agent| agent.name != name)
-    };
-    let paused = snapshot.lease.record().is_some_and(|lease| lease.paused.is_some());
-    let automatic = others().any(|agent| agent.mode == Mode::Automatic && candidates::allows_promotion(agent));
-    let next = match other_primary {
-        Some(primary) if lease == Lease::GivenUp => Message::new(format!("{primary} has taken over")),
-        Some(primary) => Message::new(format!("{primary} is the primary")),
-        None if paused => Message::new("automatic failover is paused")
-            .with_hint("run 'mysql-ha-agent resume' or 'mysql-ha-agent promote NAME'"),
-        None if !automatic => Message::new("no other agent is eligible for automatic failover (failover.mode)")
-            .with_hint("mysql-ha-agent promote NAME"),
-        None => Message::new("the best replica will be promoted automatically"),
-    };
+    let next = describe_successor(name, lease, snapshot);
     let role = match lease {
         Lease::GivenUp => format!("lease released: this server is no longer the primary\n{next}"),
         Lease::Held => format!("lease not released yet (is the agent running?)\nafter the lease expires: {next}"),
-        _ => format!("no role change: this server did not hold the lease\n{next}"),
+        Lease::NotHeld | Lease::Unknown => format!("no role change: this server did not hold the lease\n{next}"),
     };
+
     format!("{role}\nthis server replicates and votes, but cannot be promoted until 'mysql-ha-agent unfence'\n")
+}
+
+/// Says which server other than the fenced member `name` is the primary, or else how one will be promoted.
+fn describe_successor(name: &str, lease: Lease, snapshot: &ClusterSnapshot) -> Message {
+    if let Some(primary) = session::primary_name(snapshot)
+        && primary != name
+    {
+        return match lease {
+            Lease::GivenUp => Message::new(format!("{primary} has taken over")),
+            _ => Message::new(format!("{primary} is the primary")),
+        };
+    }
+
+    let is_paused = snapshot.lease.record().is_some_and(|lease| lease.paused.is_some());
+    if is_paused {
+        return Message::new("automatic failover is paused")
+            .with_hint("run 'mysql-ha-agent resume' or 'mysql-ha-agent promote NAME'");
+    }
+
+    let has_automatic_candidate = snapshot
+        .agents
+        .values()
+        .map(|node| &node.record)
+        .any(|agent| agent.name != name && agent.mode == Mode::Automatic && candidates::allows_promotion(agent));
+    if !has_automatic_candidate {
+        return Message::new("no other agent is eligible for automatic failover (failover.mode)")
+            .with_hint("mysql-ha-agent promote NAME");
+    }
+
+    Message::new("the best replica will be promoted automatically")
 }
 
 /// Clears the manual fence.

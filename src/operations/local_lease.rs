@@ -1,11 +1,11 @@
 //! Reads the lease files on this host, which say without ZooKeeper whether its server may be writable.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use crate::config::Config;
 use crate::os::clock;
-use crate::os::files::lease_file::{self, LeaseFile, LeaseState};
+use crate::os::files::lease_file::{self, LeaseFile};
 use crate::os::files::presence;
 use mysql_ha_core::fencing::tracking::{FenceProgress, GuardReport};
 use mysql_ha_core::model::duration::lasting;
@@ -14,8 +14,12 @@ use mysql_ha_core::model::message::Message;
 /// Returns how much longer the local lease file allows writes, or `None` if it does not. Needs no ZooKeeper.
 pub(crate) fn may_write_for(config: &Config) -> Option<Duration> {
     let path = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
-    let state = lease_file::read(&path).ok()??;
-    state.left(&clock::boot_id().ok()?, clock::now())
+    let Ok(Some(state)) = lease_file::read(&path) else {
+        return None;
+    };
+
+    let boot_id = clock::boot_id().ok()?;
+    state.left(&boot_id, clock::now())
 }
 
 /// An unexpired lease on this host.
@@ -31,46 +35,58 @@ pub(crate) struct HostLease {
 
 /// Returns all unexpired leases in `run_dir`. The running agent's name may differ from the configured one.
 pub(crate) fn leases_here(run_dir: &Path) -> Vec<HostLease> {
-    let (Ok(boot_id), now) = (clock::boot_id(), clock::now()) else {
+    let Ok(boot_id) = clock::boot_id() else {
         return Vec::new();
     };
-    let host_lease = |(path, state): (PathBuf, LeaseState)| {
-        let remaining = state.left(&boot_id, now)?;
-        Some(HostLease {
-            of: path.file_stem()?.to_string_lossy().into_owned(),
-            pid: state.pid,
-            left: remaining,
-        })
-    };
-    lease_file::valid_leases(run_dir, &boot_id, now)
-        .into_iter()
-        .filter_map(host_lease)
-        .collect()
+    let now = clock::now();
+
+    let mut leases = Vec::new();
+    for (path, state) in lease_file::valid_leases(run_dir, &boot_id, now) {
+        if let Some(left) = state.left(&boot_id, now)
+            && let Some(holder) = path.file_stem()
+        {
+            leases.push(HostLease {
+                of: holder.to_string_lossy().into_owned(),
+                pid: state.pid,
+                left,
+            });
+        }
+    }
+    leases
 }
 
 /// Describes the local lease, or why its file cannot be read.
 pub(crate) fn describe_lease(config: &Config) -> Message {
     let path = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
-    match lease_file::read(&path) {
-        Err(error) if error.kind() != std::io::ErrorKind::InvalidData => {
-            Message::new(format!("cannot read the local lease file {}: {error}", path.display()))
-                .with_hint("run this command as root")
-        }
-        _ if is_being_fenced(config) => Message::new(format!(
+    if let Err(error) = lease_file::read(&path)
+        && error.kind() != std::io::ErrorKind::InvalidData
+    {
+        let why = format!("cannot read the local lease file {}: {error}", path.display());
+        return Message::new(why).with_hint("run this command as root");
+    }
+
+    if is_being_fenced(config) {
+        let text = format!(
             "{}; it is being fenced or is contained, and resumes unless another server is promoted",
             describe(None)
-        ))
-        .with_hint("restore ZooKeeper, and leave mysqld running"),
-        _ => describe(may_write_for(config)).into(),
+        );
+        return Message::new(text).with_hint("restore ZooKeeper, and leave mysqld running");
     }
+
+    describe(may_write_for(config)).into()
 }
 
 /// Returns whether the guard reports a fence in progress, as it does throughout a containment.
 fn is_being_fenced(config: &Config) -> bool {
-    let line = presence::line(&presence::guard_path(&config.run_dir, &config.cluster, &config.name));
-    let report = line
-        .zip(clock::boot_id().ok())
-        .and_then(|(line, boot)| GuardReport::parse(&line, &boot).fence_report);
+    let path = presence::guard_path(&config.run_dir, &config.cluster, &config.name);
+    let Some(line) = presence::line(&path) else {
+        return false;
+    };
+    let Ok(boot_id) = clock::boot_id() else {
+        return false;
+    };
+
+    let report = GuardReport::parse(&line, &boot_id).fence_report;
     report.is_some_and(|report| matches!(report.state, FenceProgress::UnderWay(until) if clock::now() < until))
 }
 
@@ -88,6 +104,7 @@ pub(crate) fn describe(remaining: Option<Duration>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::os::files::lease_file::LeaseState;
     use mysql_ha_core::model::time::Moment;
 
     #[test]

@@ -20,10 +20,13 @@ pub(crate) fn preremove(config: &Config) -> Result<String, SubcommandError> {
             .with_hint("run 'mysql-ha-agent promote' first, or stop both services and wait for the lease to expire"),
         ));
     }
-    // An unreadable marker still counts.
-    if matches!(store::member(&config.state_dir).try_read(), Ok(None)) {
+
+    // A marker that cannot be read counts as membership.
+    let is_member = !matches!(store::member(&config.state_dir).try_read(), Ok(None));
+    if !is_member {
         return Ok(String::new());
     }
+
     let name = &config.name;
     let warning = Message::new(format!(
         "{name} is still a cluster member, and mysqld will keep starting read-only"

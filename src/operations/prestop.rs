@@ -42,6 +42,8 @@ const SWITCHOVER_TIME: Duration = Duration::from_secs(1);
 const REQUEST_TIME: Duration = Duration::from_secs(1);
 /// Budget for all fencing steps. Fencing delays a shutdown by at most this plus two checks.
 const BUDGET: Duration = Duration::from_secs(5);
+/// How often to check whether the agent has finished starting replication.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Prepares the local server for a shutdown.
 pub(crate) async fn prestop(config: &Config, reporter: &dyn Reporter) -> Result<String, SubcommandError> {
@@ -50,20 +52,23 @@ pub(crate) async fn prestop(config: &Config, reporter: &dyn Reporter) -> Result<
         return Ok("nothing was changed: failover.mode is observe\n".to_owned());
     }
     mysqld::check_process(config)?;
+
     // Record the stop before the switchover too. If a fence kills mysqld meanwhile, it must not be restarted.
     let Ok(mysqld) = find_and_record_stop(config, reporter) else {
         return Ok("mysqld is not running\n".to_owned());
     };
-    let preparation = leave_service(config).await;
-    let prepared = prepare_stop(config, reporter).await;
+
+    let handover_text = leave_service(config).await;
+    let fenced = fence_for_stop(config, reporter).await;
     if let Some(mysqld) = &mysqld {
         end_replication_changes(config, mysqld, reporter).await;
     }
-    match prepared {
-        Ok(text) => Ok(preparation + &text),
+
+    match fenced {
+        Ok(text) => Ok(handover_text + &text),
         Err(why) => Err(SubcommandError::new(
             Exit::MysqlUnreachable,
-            why.map_text(|why| preparation + why),
+            why.map_text(|why| handover_text + why),
         )),
     }
 }
@@ -73,9 +78,11 @@ pub(crate) async fn prestop(config: &Config, reporter: &dyn Reporter) -> Result<
 async fn end_replication_changes(config: &Config, mysqld: &Mysqld, reporter: &dyn Reporter) {
     let path = presence::stopped_path(&config.run_dir, &config.cluster, &config.name);
     record_stop(&path, mysqld, reporter);
+
+    // The agent holds a lock on that file while it starts replication.
     let finished = async {
         while matches!(presence::lock_stopped(&path), Ok(None)) {
-            sleep(Duration::from_millis(10)).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
     if timeout(BUDGET, finished).await.is_err() {
@@ -86,42 +93,40 @@ async fn end_replication_changes(config: &Config, mysqld: &Mysqld, reporter: &dy
 /// Gives up the primary role, then the place in the sync set, and describes the result. A primary keeps its role if
 /// `exit_grace` allows a restart.
 async fn leave_service(config: &Config) -> String {
-    if local_lease::may_write_for(config).is_none() {
+    let holds_lease = || local_lease::may_write_for(config).is_some();
+    if !holds_lease() {
         return maintenance::before_shutdown(config).await;
     }
     if !config.heartbeat.exit_grace.is_zero() {
         return String::new();
     }
-    match switch_over(config).await {
-        Ok(to) => format!(
-            "{to} is the primary now\n{}",
-            maintenance::before_shutdown(config).await
-        ),
+
+    let role = match switch_over(config).await {
+        Ok(to) => format!("{to} is the primary now"),
+        Err(why) if holds_lease() => return format!("stopping without a switchover: {}\n", why.to_string().trim_end()),
         // Another switchover has moved the role, or ours is still completing.
-        Err(why) if local_lease::may_write_for(config).is_none() => {
-            format!(
-                "{}\n{}",
-                why.to_string().trim_end(),
-                maintenance::before_shutdown(config).await
-            )
-        }
-        Err(why) => format!("stopping without a switchover: {}\n", why.to_string().trim_end()),
-    }
+        Err(why) => why.to_string().trim_end().to_owned(),
+    };
+
+    let sync_set = maintenance::before_shutdown(config).await;
+    format!("{role}\n{sync_set}")
 }
 
 /// Switches over and returns the new primary's name.
 async fn switch_over(config: &Config) -> Result<String, Message> {
     let mut tree = session::open_briefly(config).await?;
+
     // The primary needs an observation that the target made after the request.
-    let observation = timing::observation_age(&tree.now());
-    let hook = config
-        .hooks
-        .pre_demote
-        .as_ref()
-        .map_or(Duration::ZERO, |_| config.hooks.timeout);
-    let limit = observation + hook + config.switchover.drain_timeout + SWITCHOVER_TIME;
-    let switchover = promote::before_stop(config, &mut tree, limit);
+    let observation_time = timing::observation_age(&tree.now());
+    let hook_time = if config.hooks.pre_demote.is_some() {
+        config.hooks.timeout
+    } else {
+        Duration::ZERO
+    };
+    let limit = observation_time + hook_time + config.switchover.drain_timeout + SWITCHOVER_TIME;
+
     // Leave time to withdraw the request. Otherwise it could be executed while mysqld is being fenced.
+    let switchover = promote::before_stop(config, &mut tree, limit);
     timeout(limit + REQUEST_TIME, switchover)
         .await
         .map_err(|_| "timed out waiting for ZooKeeper")?
@@ -135,13 +140,11 @@ fn find_and_record_stop(config: &Config, reporter: &dyn Reporter) -> Result<Opti
     let Some(socket) = &config.mysql.socket else {
         return Ok(None);
     };
+
     match Mysqld::find(Some(socket), None) {
         Some(Ok(mysqld)) => {
-            record_stop(
-                &presence::stop_path(&config.run_dir, &config.cluster, &config.name),
-                &mysqld,
-                reporter,
-            );
+            let path = presence::stop_path(&config.run_dir, &config.cluster, &config.name);
+            record_stop(&path, &mysqld, reporter);
             Ok(Some(Arc::new(mysqld)))
         }
         Some(Err(error @ FindError::NoListener { .. })) => Err(error),
@@ -150,16 +153,21 @@ fn find_and_record_stop(config: &Config, reporter: &dyn Reporter) -> Result<Opti
 }
 
 /// Fences mysqld, and describes the result. An error means that it is not safe to stop.
-async fn prepare_stop(config: &Config, reporter: &dyn Reporter) -> Result<String, Message> {
+async fn fence_for_stop(config: &Config, reporter: &dyn Reporter) -> Result<String, Message> {
     let Ok(mysqld) = find_and_record_stop(config, reporter) else {
         return Ok("mysqld is no longer running\n".to_owned());
     };
+
     let (_sender, process) = watch::channel(mysqld);
-    let may_wait = config.failover.durability == DurabilityMode::Lossless;
-    let (stop, report) = mysqld::fence(config, process).before_stop(BUDGET, may_wait).await;
+    let commits_may_wait = config.failover.durability == DurabilityMode::Lossless;
+    let (stop, report) = mysqld::fence(config, process)
+        .before_stop(BUDGET, commits_may_wait)
+        .await;
+
     let hazard = "a clean shutdown may report unacknowledged commits as successful";
     let delays = Message::merge(report.problems).map(|problems| problems.context("delayed by"));
     let with_delays = |result| fence::with_problems(result, delays);
+
     match stop {
         Stop::Gone => Ok("mysqld is no longer running\n".to_owned()),
         Stop::Ready => {
@@ -179,6 +187,7 @@ async fn prepare_stop(config: &Config, reporter: &dyn Reporter) -> Result<String
 fn record_stop(path: &Path, mysqld: &Mysqld, reporter: &dyn Reporter) {
     let result = clock::boot_id()
         .and_then(|boot_id| presence::write_stop_record(path, &mysqld.incarnation(&boot_id), clock::now()));
+
     if let Err(error) = result
         && error.kind() != std::io::ErrorKind::NotFound
     {

@@ -1,7 +1,7 @@
 //! `rejoin`: attaches the local server as a replica, with `--clone` after replacing its data.
 //!
-//! The subcommand writes a request and shows progress. The local agent does the work ([`crate::agent::effects::rejoin`]), so a
-//! clone continues after Ctrl-C.
+//! The subcommand writes a request and shows progress. The local agent does the work
+//! ([`crate::agent::effects::rejoin`]), so a clone continues after Ctrl-C.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use mysql_ha_core::context::Context;
 use mysql_ha_core::findings;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::node_config::NodeConfig;
-use mysql_ha_core::model::records::{Mode, RejoinProgress};
+use mysql_ha_core::model::records::{AgentRecord, Mode, RejoinProgress, RejoinRecord, ServerRecord, Topology};
 use mysql_ha_core::model::rejoin::RejoinRequest;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::recovery::gate::Cleared;
@@ -61,24 +61,28 @@ pub(crate) async fn rejoin(
     reporter: &dyn Reporter,
 ) -> Result<String, SubcommandError> {
     let mut tree = session::open(config).await?;
-    let host_error =
-        |error: std::io::Error| SubcommandError::new(Exit::Usage, format!("cannot inspect this host: {error}"));
     let node = session::node_config(config, "rejoin")?;
     let snapshot = tree.now();
     session::check_not_restoring(&snapshot, &config.name)?;
+
     // A corrupt state file also means an unfinished clone. After an I/O error, writing the request fails anyway.
     let clone_unfinished = !matches!(
         store::clone_state(&config.state_dir).try_read(),
         Ok(None) | Err(StoreError::Io { .. })
     );
     let epoch = check_allowed(&node, &snapshot, args, clone_unfinished).map_err(refused)?;
+
     if args.clone {
         let cleared = check_clone(config, &node, &snapshot, args).await.map_err(refused)?;
-        cleared.accepted_losses().inspect(|losses| reporter.note(losses));
+        if let Some(losses) = cleared.accepted_losses() {
+            reporter.note(&losses);
+        }
     }
 
+    let operation = clock::new_instance()
+        .map_err(|error| SubcommandError::new(Exit::Usage, format!("cannot inspect this host: {error}")))?;
     let request = RejoinRequest {
-        operation: clock::new_instance().map_err(host_error)?,
+        operation,
         clone: args.clone,
         allow_data_loss: args.allow_data_loss,
         data_complete: args.data_complete,
@@ -88,26 +92,28 @@ pub(crate) async fn rejoin(
     store::rejoin_request(&config.state_dir)
         .write(&request)
         .map_err(|error| SubcommandError::new(Exit::No, error))?;
+
     let result = wait_for_rejoin(config, &mut tree, &request, reporter).await?;
 
     // The next command may be `verify`, which compares only recorded servers.
-    tree.until(ACK_TIMEOUT, |snapshot| {
-        !args.clone || is_recorded(snapshot, &config.name)
-    })
-    .await;
+    if args.clone {
+        tree.until(ACK_TIMEOUT, |snapshot| is_recorded(snapshot, &config.name))
+            .await;
+    }
     Ok(result)
 }
 
 /// Returns whether `topology` has the `server_uuid` that the member's agent reports.
 fn is_recorded(snapshot: &ClusterSnapshot, name: &str) -> bool {
+    let Some(server) = session::reported_server(snapshot, name) else {
+        return false;
+    };
+
     let member = snapshot
         .topology
         .record()
         .and_then(|topology| topology.members.get(name));
-    let server = snapshot.agents.get(name).and_then(|agent| agent.record.server.as_ref());
-    member
-        .zip(server)
-        .is_some_and(|(member, server)| member.server_uuid == server.server_uuid)
+    member.is_some_and(|member| member.server_uuid == server.server_uuid)
 }
 
 /// Returns the epoch for the request, or why it is refused. With `clone_unfinished`, the data cannot be trusted.
@@ -117,31 +123,17 @@ fn check_allowed(
     args: &Options,
     clone_unfinished: bool,
 ) -> Result<u64, Message> {
-    let topology = snapshot.topology.record().ok_or(
-        Message::new("the topology is missing or unreadable")
-            .with_hint("for a new cluster, run 'mysql-ha-agent bootstrap' on the intended primary"),
-    )?;
+    let Some(topology) = snapshot.topology.record() else {
+        let hint = "for a new cluster, run 'mysql-ha-agent bootstrap' on the intended primary";
+        return Err(Message::new("the topology is missing or unreadable").with_hint(hint));
+    };
+
     let agent = findings::agent(snapshot, &node.name)?;
-    if agent.home != node.home {
-        return Err(
-            Message::new("the running agent with this name uses a different state_dir")
-                .with_hint("check that 'name' is unique and that this is the agent's configuration file"),
-        );
-    }
-    if agent.mode == Mode::Observe {
-        return Err("the agent makes no changes while failover.mode is observe".into());
-    }
-    if agent
-        .rejoin
-        .as_ref()
-        .is_some_and(|rejoin| rejoin.progress == RejoinProgress::Copying)
-    {
-        return Err(agent.detail.clone().context("a clone is already in progress"));
-    }
-    let server = agent
-        .server
-        .as_ref()
-        .ok_or_else(|| agent.detail.clone().context("the agent has not connected to MySQL yet"))?;
+    check_agent_is_ready(node, agent)?;
+
+    let Some(server) = &agent.server else {
+        return Err(agent.detail.clone().context("the agent has not connected to MySQL yet"));
+    };
     if server.writable {
         if topology.primary.as_ref() == Some(&node.name) {
             return Err(Message::new("this server is the primary").with_hint("run 'mysql-ha-agent promote' first"));
@@ -150,6 +142,7 @@ fn check_allowed(
             Message::new("this server is writable but is not the primary").with_hint("SET GLOBAL super_read_only=ON")
         );
     }
+
     let view = session::view(node, snapshot);
     let ctx = Context {
         view: &view,
@@ -160,28 +153,74 @@ fn check_allowed(
         from: args.from.as_deref(),
         manual: true,
     };
-    let blocker = if args.clone { cluster_blocker } else { rejoin_blocker };
-    if let Some(why) = blocker(&ctx, &pending) {
+    let blocker = if args.clone {
+        cluster_blocker(&ctx, &pending)
+    } else {
+        rejoin_blocker(&ctx, &pending)
+    };
+    if let Some(why) = blocker {
         return Err(why);
     }
-    match args.clone {
-        true => Ok(topology.epoch),
-        false if clone_unfinished && server.executed.is_empty() => Err(empty_after_clone()),
-        false if clone_unfinished && !args.data_complete => Err(incomplete_after_clone()),
-        // Errant GTIDs found before the clone refer to data that is gone.
-        false if clone_unfinished || server.errant.is_empty() => Ok(topology.epoch),
-        false => Err(Message::new(format!(
-            "this server has {} errant transaction{} missing on {} ({})",
-            server.errant.count(),
-            if server.errant.count() == 1 { "" } else { "s" },
-            topology.primary.as_deref().unwrap_or("the primary"),
-            server.errant
-        ))
-        .with_hint("run 'mysql-ha-agent rejoin --clone', which discards all data on this server")),
+
+    if !args.clone {
+        check_data_can_be_kept(topology, server, args, clone_unfinished)?;
     }
+    Ok(topology.epoch)
 }
 
-/// Asks the gate now, so that a refusal does not cost the server its place in the sync set.
+/// Fails unless `agent` reads this host's `state_dir`, and is free to act on a request there.
+fn check_agent_is_ready(node: &NodeConfig, agent: &AgentRecord) -> Result<(), Message> {
+    if agent.home != node.home {
+        let hint = "check that 'name' is unique and that this is the agent's configuration file";
+        return Err(Message::new("the running agent with this name uses a different state_dir").with_hint(hint));
+    }
+    if agent.mode == Mode::Observe {
+        return Err("the agent makes no changes while failover.mode is observe".into());
+    }
+    if is_cloning(agent) {
+        return Err(agent.detail.clone().context("a clone is already in progress"));
+    }
+    Ok(())
+}
+
+/// Returns whether the agent reports that its server is receiving a clone.
+pub(super) fn is_cloning(agent: &AgentRecord) -> bool {
+    let rejoin = agent.rejoin.as_ref();
+    rejoin.is_some_and(|rejoin| rejoin.progress == RejoinProgress::Copying)
+}
+
+/// Fails if the server's data may be incomplete after a failed clone, or has errant transactions.
+fn check_data_can_be_kept(
+    topology: &Topology,
+    server: &ServerRecord,
+    args: &Options,
+    clone_unfinished: bool,
+) -> Result<(), Message> {
+    if clone_unfinished {
+        if server.executed.is_empty() {
+            return Err(empty_after_clone());
+        }
+        if !args.data_complete {
+            return Err(incomplete_after_clone());
+        }
+        // Errant GTIDs found before the clone refer to data that is gone.
+        return Ok(());
+    }
+
+    let errant = &server.errant;
+    if errant.is_empty() {
+        return Ok(());
+    }
+
+    let count = errant.count();
+    let plural = if count == 1 { "" } else { "s" };
+    let primary = topology.primary.as_deref().unwrap_or("the primary");
+    let why = format!("this server has {count} errant transaction{plural} missing on {primary} ({errant})");
+    Err(Message::new(why).with_hint("run 'mysql-ha-agent rejoin --clone', which discards all data on this server"))
+}
+
+/// Runs the safety checks of a clone before the agent does, so that a refusal does not cost the server its place in
+/// the sync set.
 async fn check_clone(
     config: &Config,
     node: &NodeConfig,
@@ -195,11 +234,9 @@ async fn check_clone(
     };
     let donor = donor(&ctx, args.from.as_deref(), None)?;
 
-    let dropped = findings::agent(snapshot, &node.name)?
-        .rejoin
-        .as_ref()
-        .is_some_and(|rejoin| rejoin.dropped);
-    let mut plan = clone_plan(&ctx, &donor, dropped);
+    let agent = findings::agent(snapshot, &node.name)?;
+    let is_data_gone = agent.rejoin.as_ref().is_some_and(|rejoin| rejoin.dropped);
+    let mut plan = clone_plan(&ctx, &donor, is_data_gone);
     plan.allow_data_loss |= args.allow_data_loss;
 
     let recipient = own_target(config);
@@ -209,46 +246,59 @@ async fn check_clone(
         .map_err(Message::from)
 }
 
-/// Shows progress until the rejoin ends.
+/// Shows progress until the rejoin ends, and describes the result.
 pub(crate) async fn wait_for_rejoin(
     config: &Config,
     tree: &mut Tree,
     request: &RejoinRequest,
     reporter: &dyn Reporter,
 ) -> Result<String, SubcommandError> {
-    let mut start = StartWatch::default();
-    let (started, mut deadline) = (Instant::now(), Instant::now() + ACK_TIMEOUT);
+    let mut start_watch = StartWatch::default();
+    let started = Instant::now();
+    let mut report_deadline = Instant::now() + ACK_TIMEOUT;
+
     let result = loop {
         let snapshot = tree.now();
-        let agent = snapshot.agents.get(&config.name).filter(|_| snapshot.complete);
-        let record = agent.and_then(|agent| agent.record.rejoin.as_ref());
-        if let Some(record) = record.filter(|record| record.operation == request.operation) {
+        if let Some(record) = reported_progress(&snapshot, &config.name, request) {
             match record.progress {
                 RejoinProgress::Done => break Ok(format!("{}: {}\n", config.name, record.detail)),
                 RejoinProgress::Failed => {
-                    break Err(SubcommandError::new(
-                        Exit::No,
-                        record.detail.clone().context(&config.name),
-                    ));
+                    let why = record.detail.clone().context(&config.name);
+                    break Err(SubcommandError::new(Exit::No, why));
                 }
                 _ => reporter.rejoin(Some(record)),
             }
-            if start.timed_out(record.progress, started.elapsed()) {
+
+            if start_watch.timed_out(record.progress, started.elapsed()) {
                 break Err(withdraw(config, request, &record.detail));
             }
-            deadline = Instant::now() + SILENCE_TIMEOUT;
-        } else if Instant::now() > deadline {
-            let message = Message::new(
-                "outcome unknown: the agent is not reporting progress\n\
-             the request is saved in state_dir (rejoin.json) and resumes when the agent is back",
-            )
-            .with_hint("check 'mysql-ha-agent status' and 'journalctl -u mysql-ha-agent'");
-            break Err(SubcommandError::new(Exit::Unknown, message));
+            report_deadline = Instant::now() + SILENCE_TIMEOUT;
+        } else if Instant::now() > report_deadline {
+            let why = "outcome unknown: the agent is not reporting progress\n\
+                the request is saved in state_dir (rejoin.json) and resumes when the agent is back";
+            let hint = "check 'mysql-ha-agent status' and 'journalctl -u mysql-ha-agent'";
+            break Err(SubcommandError::new(Exit::Unknown, Message::new(why).with_hint(hint)));
         }
+
         tree.changed().await;
     };
+
     reporter.rejoin(None);
     result
+}
+
+/// Returns what the agent on `name` reports about `request`. `None` without such a report or a complete snapshot.
+fn reported_progress<'a>(
+    snapshot: &'a ClusterSnapshot,
+    name: &str,
+    request: &RejoinRequest,
+) -> Option<&'a RejoinRecord> {
+    if !snapshot.complete {
+        return None;
+    }
+
+    let rejoin = snapshot.agents.get(name)?.record.rejoin.as_ref();
+    rejoin.filter(|rejoin| rejoin.operation == request.operation)
 }
 
 /// Withdraws a request that has not started, so that it cannot drop data later.

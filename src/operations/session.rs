@@ -18,12 +18,17 @@ use mysql_ha_core::findings;
 use mysql_ha_core::model::action::{Op, Path, Purpose, Write};
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::node_config::NodeConfig;
-use mysql_ha_core::model::records::{HistoryRecord, Topology};
+use mysql_ha_core::model::records::{HistoryRecord, ServerRecord, Topology};
 use mysql_ha_core::model::server::Server;
 use mysql_ha_core::model::snapshot::{ClusterSnapshot, Node};
 use mysql_ha_core::model::view::View;
 use mysql_ha_core::readiness::{self, Ages};
 use mysql_ha_core::report::status::Status;
+
+/// How often a conditional write is tried. The agents write the same records, so it can conflict.
+pub(super) const WRITE_ATTEMPTS: usize = 5;
+/// How long [`open_briefly`] waits for ZooKeeper.
+const BRIEF_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns how long a subcommand waits for ZooKeeper: long enough to try three servers.
 pub(crate) fn connect_timeout(config: &Config) -> Duration {
@@ -44,28 +49,29 @@ pub(crate) struct Tree {
 pub(crate) async fn open(config: &Config) -> Result<Tree, SubcommandError> {
     let (viewer, writer) = coordination::open_tree(config, &coordination::connect(config, false));
     let mut view = viewer.view();
+
     let limit = connect_timeout(config);
-    let complete = timeout(limit, view.wait_for(|snapshot| snapshot.complete))
-        .await
-        .is_ok_and(|result| result.is_ok());
-    if !complete {
-        let hosts: Vec<String> = config.zookeeper.hosts.iter().map(ToString::to_string).collect();
-        let why = writer
-            .why_down()
-            .unwrap_or_else(|| "connected, but reading the cluster state timed out".into());
-        let message = why.context(format!(
-            "ZooKeeper cannot be reached at {} within {:.1} s",
-            hosts.join(", "),
-            limit.as_secs_f64()
-        ));
-        return Err(SubcommandError::new(Exit::ZooKeeperUnreachable, message));
+    let first_read = view.wait_for(|snapshot| snapshot.complete);
+    let is_complete = matches!(timeout(limit, first_read).await, Ok(Ok(_)));
+    if is_complete {
+        return Ok(Tree { viewer, writer, view });
     }
-    Ok(Tree { viewer, writer, view })
+
+    let hosts: Vec<String> = config.zookeeper.hosts.iter().map(ToString::to_string).collect();
+    let why = writer
+        .why_down()
+        .unwrap_or_else(|| "connected, but reading the cluster state timed out".into());
+    let message = why.context(format!(
+        "ZooKeeper cannot be reached at {} within {:.1} s",
+        hosts.join(", "),
+        limit.as_secs_f64()
+    ));
+    Err(SubcommandError::new(Exit::ZooKeeperUnreachable, message))
 }
 
 /// Like [`open`], for a caller that delays a shutdown, and therefore allows for only one failed ZooKeeper server.
 pub(crate) async fn open_briefly(config: &Config) -> Result<Tree, Message> {
-    let opened = timeout(Duration::from_secs(2), open(config)).await;
+    let opened = timeout(BRIEF_CONNECT_TIMEOUT, open(config)).await;
     opened
         .map_err(|_| "timed out waiting for ZooKeeper")?
         .map_err(|error| error.message)
@@ -80,9 +86,10 @@ pub(crate) fn unanswered(why: impl Into<Message>, hint: &str) -> SubcommandError
     SubcommandError::new(Exit::Unknown, message)
 }
 
-/// Converts the outcome of an operator's request. With [`Exit::Unknown`], it may still have been stored.
+/// Converts the outcome of a write to a subcommand's result. With [`Exit::Unknown`], it may still have been applied.
 pub(crate) fn stored(outcome: Outcome) -> Result<(), SubcommandError> {
     const HINT: &str = "check 'mysql-ha-agent status' and try again";
+
     match outcome {
         Outcome::Done { .. } => Ok(()),
         Outcome::Rejected { why, .. } => Err(refused(
@@ -96,10 +103,13 @@ pub(crate) fn stored(outcome: Outcome) -> Result<(), SubcommandError> {
     }
 }
 
-/// How often a change of `topology` is tried. The agents write it too.
-const ATTEMPTS: usize = 5;
+/// Returns whether a result of [`stored`] says that ZooKeeper did not answer. The write may still have been applied.
+pub(super) fn is_unanswered(result: &Result<(), SubcommandError>) -> bool {
+    result.as_ref().is_err_and(|error| error.exit == Exit::Unknown)
+}
 
-/// Replaces `topology` with what `change` makes of it, and returns that.
+/// Applies `change` to the topology, stores the result and returns it. If ZooKeeper rejects the write, it starts again
+/// from the latest topology. An error from `change` is a refusal.
 pub(crate) async fn update_topology(
     tree: &Tree,
     change: impl Fn(&Topology) -> Result<Topology, Message>,
@@ -107,22 +117,24 @@ pub(crate) async fn update_topology(
     let mut attempt = 1;
     loop {
         let snapshot = tree.now();
-        let next = change(findings::topology(&snapshot).map_err(refused)?).map_err(refused)?;
-        let outcome = tree
-            .write(Op::set_topology(
-                next.clone(),
-                snapshot.topology.version().unwrap_or_default(),
-            ))
-            .await;
+        let current = findings::topology(&snapshot).map_err(refused)?;
+        let next = change(current).map_err(refused)?;
+
+        let version = snapshot.topology.version().unwrap_or_default();
+        let outcome = tree.write(Op::set_topology(next.clone(), version)).await;
         let _ = tree.viewer.refresh_all().await;
-        if attempt == ATTEMPTS || !matches!(outcome, Outcome::Rejected { .. }) {
-            return stored(outcome).map(|()| next);
+
+        let should_retry = matches!(outcome, Outcome::Rejected { .. }) && attempt < WRITE_ATTEMPTS;
+        if !should_retry {
+            stored(outcome)?;
+            return Ok(next);
         }
         attempt += 1;
     }
 }
 
 impl Tree {
+    /// Returns the latest snapshot that this session has read.
     pub(crate) fn now(&self) -> Arc<ClusterSnapshot> {
         self.view.borrow().clone()
     }
@@ -133,7 +145,7 @@ impl Tree {
         self.view.mark_unchanged();
     }
 
-    /// Waits up to `limit` for `predicate` to return a value.
+    /// Waits up to `limit` for `predicate` to return a value, and returns that. `None` means that the wait timed out.
     pub(crate) async fn wait<T>(
         &mut self,
         limit: Duration,
@@ -167,12 +179,11 @@ impl Tree {
 
     /// Commits a single operation.
     pub(crate) async fn write(&self, op: Op) -> Outcome {
-        self.writer
-            .commit(&Write {
-                purpose: Purpose::Progress,
-                ops: vec![op],
-            })
-            .await
+        let write = Write {
+            purpose: Purpose::Progress,
+            ops: vec![op],
+        };
+        self.writer.commit(&write).await
     }
 }
 
@@ -202,19 +213,34 @@ pub(crate) fn has_copied_state(config: &Config) -> bool {
     copies::origin(config).is_some()
 }
 
-/// Fails unless this host is the member that it names. The shutdown of a copy must not move its origin's role.
+/// Fails if an agent with this host's name runs elsewhere. Shutting down a copy of a host must not move the role of
+/// the original.
 pub(crate) fn check_own_agent(config: &Config, snapshot: &ClusterSnapshot) -> Result<(), SubcommandError> {
     let node = node_config(config, "")?;
-    match snapshot.agents.get(&config.name).map(|agent| &agent.record) {
-        Some(agent) if agent.boot_id != node.boot_id || agent.home != node.home => Err(refused(
-            Message::new(format!(
-                "the agent {} runs on another host, or with another state_dir",
-                config.name
-            ))
-            .with_hint("check that 'name' is unique"),
-        )),
-        _ => Ok(()),
+    let Some(agent) = snapshot.agents.get(&config.name) else {
+        return Ok(());
+    };
+
+    let runs_here = agent.record.boot_id == node.boot_id && agent.record.home == node.home;
+    if runs_here {
+        return Ok(());
     }
+
+    let why = format!(
+        "the agent {} runs on another host, or with another state_dir",
+        config.name
+    );
+    Err(refused(Message::new(why).with_hint("check that 'name' is unique")))
+}
+
+/// Returns what the agent on `name` reports about its server. `None` if the agent is absent or has no such report.
+pub(super) fn reported_server<'a>(snapshot: &'a ClusterSnapshot, name: &str) -> Option<&'a ServerRecord> {
+    snapshot.agents.get(name)?.record.server.as_ref()
+}
+
+/// Returns the primary, or the standby leader. `None` if there is none, or the topology is unavailable.
+pub(super) fn primary_name(snapshot: &ClusterSnapshot) -> Option<&str> {
+    snapshot.topology.record()?.primary.as_deref()
 }
 
 /// Builds a view from ZooKeeper alone, so that subcommands can evaluate the core's rules.
@@ -230,15 +256,23 @@ pub(crate) fn view(node: &NodeConfig, snapshot: &ClusterSnapshot) -> View {
 
 /// Returns the cluster's status. If ZooKeeper is unavailable, returns the last known status, marked as such.
 pub(crate) async fn status(tree: &mut Tree, node: &NodeConfig) -> Status {
-    let (ages, snapshot) = (clock::ages(node.renew_interval, node.op_timeout), tree.now());
+    let ages = clock::ages(node.renew_interval, node.op_timeout);
+    let snapshot = tree.now();
     let newest = if snapshot.is_usable() {
         tree.writer.history(1).await.unwrap_or_default()
     } else {
         Vec::new()
     };
+
     // A misspelled `cluster` looks like a replica set that has not been adopted yet.
-    let unknown = matches!(snapshot.topology, Node::Absent) && snapshot.agents.is_empty() && snapshot.is_usable();
-    let misnamed = if unknown { tree.writer.misnamed().await } else { None };
+    let is_unknown_cluster =
+        matches!(snapshot.topology, Node::Absent) && snapshot.agents.is_empty() && snapshot.is_usable();
+    let misnamed = if is_unknown_cluster {
+        tree.writer.misnamed().await
+    } else {
+        None
+    };
+
     let mut status = status_of(node, &snapshot, newest.last(), &ages);
     if let Some(why) = misnamed {
         status.problems = vec![Message::new(why)];
@@ -258,7 +292,9 @@ pub(crate) fn status_of(
         view: &view,
         now: clock::now(),
     };
-    Status::of(&ctx, ages, newest, readiness::estimate_cooldown(&ctx, ages, newest))
+
+    let cooldown = readiness::estimate_cooldown(&ctx, ages, newest);
+    Status::of(&ctx, ages, newest, cooldown)
 }
 
 /// Returns the current time and the threshold for judging the age of records.

@@ -14,6 +14,15 @@ use crate::os::runtime::hint;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::RejoinRecord;
 
+/// How often progress is printed if stderr is not a terminal.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+/// The most characters in a progress line on a terminal.
+const PROGRESS_WIDTH: usize = 79;
+/// The number of characters between the brackets of a progress bar.
+const BAR_WIDTH: usize = 40;
+/// Moves a terminal's cursor to the start of the line, and erases the line.
+const CLEAR_LINE: &str = "\r\x1b[K";
+
 /// Prints results to stdout, and steps too except with `--json`. All else goes to stderr.
 pub(crate) struct Printer {
     json: bool,
@@ -31,14 +40,16 @@ impl Printer {
         }
     }
 
-    /// Prints `value` or `text`, and returns `exit`.
+    /// Prints `value` with `--json` and otherwise `text`, and returns `exit`.
     pub(crate) fn show(&self, value: &impl Serialize, text: &str, exit: Exit) -> ExitCode {
-        // Ignore a closed pipe (`| head`).
-        let _ = Screen::default().show(&if self.json {
+        let output = if self.json {
             to_json(value)
         } else {
             hint::on_own_line(text)
-        });
+        };
+
+        // Ignore a closed pipe (`| head`).
+        let _ = Screen::default().show(&output);
         exit.into()
     }
 
@@ -48,10 +59,15 @@ impl Printer {
     }
 }
 
+/// Returns `value` as indented JSON. If that fails, prints the error and returns an empty string.
 pub(crate) fn to_json(value: &impl Serialize) -> String {
-    let json = serde_json::to_string_pretty(value);
-    let json = json.inspect_err(|error| print_stderr(&format!("cannot serialize the result as JSON: {error}")));
-    json.map(|json| json + "\n").unwrap_or_default()
+    match serde_json::to_string_pretty(value) {
+        Ok(json) => json + "\n",
+        Err(error) => {
+            print_stderr(&format!("cannot serialize the result as JSON: {error}"));
+            String::new()
+        }
+    }
 }
 
 impl Reporter for Printer {
@@ -62,6 +78,7 @@ impl Reporter for Printer {
     }
 
     fn note(&self, text: &str) {
+        // Erase the progress line, so that the note does not continue it.
         if self.progress_at.get().is_some() {
             self.progress("");
         }
@@ -70,12 +87,17 @@ impl Reporter for Printer {
 
     /// Rewrites one line on a terminal, and otherwise prints a line every 10 s.
     fn progress(&self, text: &str) {
-        let (mut stderr, now) = (std::io::stderr(), Instant::now());
-        let shown = self.progress_at.get().unwrap_or(now);
-        let is_due = !text.is_empty() && now - shown >= Duration::from_secs(10);
-        self.progress_at.set(Some(if is_due { now } else { shown }));
+        let now = Instant::now();
+        let last_shown = self.progress_at.get().unwrap_or(now);
+        let is_due = !text.is_empty() && now - last_shown >= PROGRESS_INTERVAL;
+        if is_due || self.progress_at.get().is_none() {
+            self.progress_at.set(Some(now));
+        }
+
+        let mut stderr = std::io::stderr();
         if stderr.is_terminal() {
-            let _ = write!(stderr, "\r\x1b[K{:.79}", text.replace(char::is_control, " "));
+            let line = text.replace(char::is_control, " ");
+            let _ = write!(stderr, "{CLEAR_LINE}{line:.PROGRESS_WIDTH$}");
         } else if is_due {
             print_stderr(text);
         }
@@ -89,9 +111,12 @@ impl Reporter for Printer {
     }
 }
 
+/// Shows the progress of a rejoin on stderr.
 #[derive(Default)]
 struct ProgressDisplay {
-    bar: bool,
+    /// Whether the terminal's current line holds a progress bar.
+    is_bar_shown: bool,
+    /// The last message that was printed, without its digits.
     last_text: String,
 }
 
@@ -99,11 +124,16 @@ impl ProgressDisplay {
     /// Shows a progress bar on a terminal. Otherwise prints a line when more than the numbers change.
     fn show(&mut self, record: &RejoinRecord) {
         let mut stderr = std::io::stderr();
-        if let (true, Some(bytes), Some(total @ 1..)) = (stderr.is_terminal(), record.bytes, record.of) {
-            let _ = write!(stderr, "\r\x1b[K{}", bar(bytes, total));
-            self.bar = true;
+        if stderr.is_terminal()
+            && let Some(bytes) = record.bytes
+            && let Some(total) = record.of
+            && total > 0
+        {
+            let _ = write!(stderr, "{CLEAR_LINE}{}", bar(bytes, total));
+            self.is_bar_shown = true;
             return;
         }
+
         if let Some(line) = self.changed_line(&record.detail) {
             self.end();
             print_stderr(&line);
@@ -112,18 +142,20 @@ impl ProgressDisplay {
 
     /// Returns `detail` as a line if more than its digits changed. It is not truncated, since hints come last.
     fn changed_line(&mut self, detail: &Message) -> Option<String> {
-        let last_text: String = detail.to_string().chars().filter(|c| !c.is_ascii_digit()).collect();
-        if last_text == self.last_text {
+        let without_digits: String = detail.to_string().chars().filter(|c| !c.is_ascii_digit()).collect();
+        if without_digits == self.last_text {
             return None;
         }
-        self.last_text = last_text;
+        self.last_text = without_digits;
+
         let line = detail.clone().map_text(|progress| format!("{progress} ..."));
         Some(line.to_string().replace('\n', " "))
     }
 
     /// Ends the progress bar's line.
     fn end(&mut self) {
-        if std::mem::take(&mut self.bar) {
+        if self.is_bar_shown {
+            self.is_bar_shown = false;
             eprintln!();
         }
     }
@@ -131,9 +163,11 @@ impl ProgressDisplay {
 
 /// Renders the progress bar. `total` is the estimated total and must not be 0.
 fn bar(bytes: u64, total: u64) -> String {
-    let done = (bytes.min(total) * 40 / total) as usize;
-    let mb = |bytes: u64| bytes / 1_000_000;
-    format!("[{:<40}] {} of {} MB", "#".repeat(done), mb(bytes), mb(total))
+    const MB: u64 = 1_000_000;
+
+    let filled_width = bytes.min(total) * BAR_WIDTH as u64 / total;
+    let filled = "#".repeat(filled_width as usize);
+    format!("[{filled:<BAR_WIDTH$}] {} of {} MB", bytes / MB, total / MB)
 }
 
 #[cfg(test)]

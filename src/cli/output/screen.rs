@@ -20,16 +20,13 @@ pub(crate) struct Screen {
 impl Screen {
     /// Detects the mode for stdout. `watch` means that the output will be refreshed.
     pub(crate) fn of_stdout(watch: bool) -> Self {
-        let variable = |name| std::env::var(name).ok();
-        Self::of(
-            io::stdout().is_terminal(),
-            watch,
-            variable("NO_COLOR").as_deref(),
-            variable("TERM").as_deref(),
-        )
+        let no_color = std::env::var("NO_COLOR").ok();
+        let term = std::env::var("TERM").ok();
+        Self::of(io::stdout().is_terminal(), watch, no_color.as_deref(), term.as_deref())
     }
 
-    /// `NO_COLOR` applies if it is set and not empty (no-color.org).
+    /// Chooses the mode, given the variables `NO_COLOR` and `TERM`. `NO_COLOR` applies if it is set and not empty
+    /// (no-color.org).
     fn of(terminal: bool, watch: bool, no_color: Option<&str>, term: Option<&str>) -> Self {
         let supports_ansi = terminal && term != Some("dumb");
         Self {
@@ -48,13 +45,19 @@ impl Screen {
         stdout.flush()
     }
 
-    /// Redraws by overwriting each line and clearing the rest. Clearing the screen first would flicker.
+    /// Returns `text` with the escape sequences that redraw it in place, if this mode does so. They overwrite each line
+    /// and clear the rest, because clearing the screen first would flicker.
     fn frame(self, text: &str) -> String {
-        if self.in_place {
-            format!("\x1b[H{}\x1b[J", text.replace('\n', "\x1b[K\n"))
-        } else {
-            text.to_owned()
+        const CURSOR_HOME: &str = "\x1b[H";
+        const CLEAR_REST_OF_LINE: &str = "\x1b[K";
+        const CLEAR_REST_OF_SCREEN: &str = "\x1b[J";
+
+        if !self.in_place {
+            return text.to_owned();
         }
+
+        let lines = text.replace('\n', &format!("{CLEAR_REST_OF_LINE}\n"));
+        format!("{CURSOR_HOME}{lines}{CLEAR_REST_OF_SCREEN}")
     }
 }
 

@@ -25,53 +25,81 @@ const UNITS: [&str; 7] = ["ms", "s", "min", "h", "MB", "GB", "%"];
 pub(crate) fn wrap(message: &str) -> Vec<String> {
     let mut lines = Vec::new();
     for paragraph in hint::on_own_line(message).lines() {
-        let (mut line, mut rest) = match lines.is_empty() {
-            true => (String::new(), paragraph),
-            false => (INDENT.to_owned(), paragraph.trim_start()),
-        };
-        let is_hint = rest.starts_with("hint: ");
-        while !rest.is_empty() {
-            // Outside a hint, a very long quotation is data, such as a failed query.
-            let command = command_length(rest)
-                .filter(|length| is_hint || INDENT.len() + length < WIDTH)
-                .unwrap_or(0);
-            let unbreakable = quantity_length(rest).unwrap_or(command);
-            let end = rest[unbreakable..]
-                .find([' ', ','])
-                .map_or(rest.len(), |at| unbreakable + at + 1);
-            let (piece, tail) = rest.split_at(end);
-            let needed = piece.trim_end().chars().count();
-            if needed > 0 && line.chars().count() + needed > WIDTH && !line.trim().is_empty() {
-                lines.push(line.trim_end().to_owned());
-                line = INDENT.to_owned();
-            }
-            line.push_str(piece);
-            rest = tail;
+        if lines.is_empty() {
+            lines.extend(wrap_paragraph("", paragraph));
+        } else {
+            lines.extend(wrap_paragraph(INDENT, paragraph.trim_start()));
         }
-        lines.push(line.trim_end().to_owned());
     }
     lines
 }
 
-/// Returns the length in bytes of the number and unit that `text` starts with.
+/// Breaks a paragraph into lines. The first starts with `first_indent`, and the others with [`INDENT`].
+fn wrap_paragraph(first_indent: &str, paragraph: &str) -> Vec<String> {
+    let is_hint = paragraph.starts_with("hint: ");
+    let mut lines = Vec::new();
+    let mut line = first_indent.to_owned();
+    let mut rest = paragraph;
+
+    while !rest.is_empty() {
+        let (piece, tail) = rest.split_at(next_break(rest, is_hint));
+
+        let piece_width = piece.trim_end().chars().count();
+        let overflows = piece_width > 0 && line.chars().count() + piece_width > WIDTH;
+        if overflows && !line.trim().is_empty() {
+            lines.push(line.trim_end().to_owned());
+            line = INDENT.to_owned();
+        }
+
+        line.push_str(piece);
+        rest = tail;
+    }
+
+    lines.push(line.trim_end().to_owned());
+    lines
+}
+
+/// Returns the first byte offset at which `text` may be broken. That is after a space or a comma, but not within a
+/// quantity or a command.
+fn next_break(text: &str, is_hint: bool) -> usize {
+    // Outside a hint, a very long quotation is data, such as a failed query, and may be broken.
+    let command = command_length(text).filter(|length| is_hint || INDENT.len() + length < WIDTH);
+    let unbreakable = quantity_length(text).or(command).unwrap_or(0);
+
+    match text[unbreakable..].find([' ', ',']) {
+        Some(separator) => unbreakable + separator + 1,
+        None => text.len(),
+    }
+}
+
+/// Returns the length in bytes of the number and unit that `text` starts with, if any.
 fn quantity_length(text: &str) -> Option<usize> {
     let (number, after) = text.split_once(' ')?;
     let unit = after.split([' ', ',', ';', ':', ')']).next()?;
+
     let is_number = number.trim_start_matches('(').parse::<f64>().is_ok();
-    (is_number && UNITS.contains(&unit)).then_some(number.len() + 1 + unit.len())
+    if !is_number || !UNITS.contains(&unit) {
+        return None;
+    }
+    Some(number.len() + 1 + unit.len())
 }
 
-/// Returns the length in bytes of the command or quotation that `text` starts with.
+/// Returns the length in bytes of the command or quotation that `text` starts with, if any.
 fn command_length(text: &str) -> Option<usize> {
     let start = text.trim_start_matches('(');
-    if let Some(quote) = start.chars().next().filter(|first| "'`\"".contains(*first)) {
-        let (_, after) = start[1..].split_once(quote)?;
-        return Some(text.len() - after.len());
+
+    for quote in ['\'', '`', '"'] {
+        if let Some(quoted) = start.strip_prefix(quote) {
+            let (_, after_quotation) = quoted.split_once(quote)?;
+            return Some(text.len() - after_quotation.len());
+        }
     }
-    let (word, _) = start.split_once(' ')?;
-    COMMANDS
-        .contains(&word)
-        .then(|| text.find([',', ';']).unwrap_or(text.len()))
+
+    let (first_word, _) = start.split_once(' ')?;
+    if !COMMANDS.contains(&first_word) {
+        return None;
+    }
+    Some(text.find([',', ';']).unwrap_or(text.len()))
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use mysql_ha_core::report::fleet::{ClusterState, ClusterSummary, sort_worst_firs
 /// The most characters in a cell. `status` and `--json` have the whole message.
 const MAX_CELL: usize = 80;
 
-/// Returns at least one cluster, worst first.
+/// Returns a summary of each cluster, worst first. Fails if there is no cluster.
 pub(crate) async fn summaries(config: &Config) -> Result<Vec<ClusterSummary>, SubcommandError> {
     let mut node = session::node_config(config, "status")?;
     let clusters = read(config).await?;
@@ -26,28 +26,36 @@ pub(crate) async fn summaries(config: &Config) -> Result<Vec<ClusterSummary>, Su
             Message::new(format!("no clusters under {}", config.zookeeper.root)).with_hint("check zookeeper.root");
         return Err(SubcommandError::new(Exit::No, message));
     }
+
     let ages = session::ages(config);
-    let summarize = |cluster: ClusterRecords| {
+    let mut summaries = Vec::new();
+    for cluster in clusters {
         if cluster.restricted {
-            return ClusterSummary::restricted(cluster.name, &cluster.snapshot.topology);
+            summaries.push(ClusterSummary::restricted(cluster.name, &cluster.snapshot.topology));
+            continue;
         }
+
         node.cluster = cluster.name;
         let status = session::status_of(&node, &cluster.snapshot, cluster.role_change.as_ref(), &ages);
-        ClusterSummary::of(status, &cluster.snapshot)
-    };
-    let mut summaries: Vec<_> = clusters.into_iter().map(summarize).collect();
+        summaries.push(ClusterSummary::of(status, &cluster.snapshot));
+    }
+
     sort_worst_first(&mut summaries);
     Ok(summaries)
 }
 
+/// Reads the records of all clusters under `zookeeper.root`.
 async fn read(config: &Config) -> Result<Vec<ClusterRecords>, SubcommandError> {
-    let (root, limit) = (&config.zookeeper.root, session::connect_timeout(config));
-    let session = crate::agent::cluster::coordination::connect(config, false);
+    let root = &config.zookeeper.root;
     let unreachable = |why: Message| {
         let message = why.context(format!("cannot read the clusters under {root}"));
         SubcommandError::new(Exit::ZooKeeperUnreachable, message)
     };
+
+    let limit = session::connect_timeout(config);
+    let session = crate::agent::cluster::coordination::connect(config, false);
     session.connected(limit).await.map_err(unreachable)?;
+
     // One slow ZooKeeper server is not an outage. Give the session time to move to another.
     let deadline = Instant::now() + limit;
     loop {
@@ -84,57 +92,81 @@ pub(crate) fn text(clusters: &[ClusterSummary], colours: bool) -> String {
         "failover",
         "first issue",
     ];
-    let rows: Vec<_> = once(header.map(str::to_owned))
-        .chain(clusters.iter().map(row))
-        .collect();
-    let levels = once(Level::Normal).chain(clusters.iter().map(|cluster| label(cluster.state).1));
-    let lines = aligned(rows.iter().map(|row| &row[..])).into_iter().zip(levels);
-    let table: String = lines.map(|(line, level)| paint(colours, level, line) + "\n").collect();
-    let count = |same: &[ClusterSummary]| format!("{} {}", same.len(), label(same[0].state).0.to_lowercase());
-    let counts: Vec<_> = clusters
-        .chunk_by(|one, next| one.state == next.state)
-        .map(count)
-        .collect();
+    let mut rows = vec![header.map(str::to_owned)];
+    rows.extend(clusters.iter().map(row));
+
+    let lines = aligned(rows.iter().map(|row| row.as_slice()));
+    let levels = once(Level::Normal).chain(clusters.iter().map(|cluster| level(cluster.state)));
+    let mut table = String::new();
+    for (line, level) in lines.into_iter().zip(levels) {
+        table.push_str(&paint(colours, level, line));
+        table.push('\n');
+    }
+
+    let mut counts = Vec::new();
+    for group in clusters.chunk_by(|one, next| one.state == next.state) {
+        counts.push(format!("{} {}", group.len(), label(group[0].state).to_lowercase()));
+    }
+
     format!("{table}\nclusters: {}\n", counts.join(", "))
 }
 
-fn label(state: ClusterState) -> (&'static str, Level) {
+fn label(state: ClusterState) -> &'static str {
     match state {
-        ClusterState::Down => ("DOWN", Level::Problem),
-        ClusterState::Unhealthy => ("UNHEALTHY", Level::Problem),
-        ClusterState::Unknown => ("unknown", Level::Warning),
-        ClusterState::Warning => ("warning", Level::Warning),
-        ClusterState::Healthy => ("healthy", Level::Normal),
+        ClusterState::Down => "DOWN",
+        ClusterState::Unhealthy => "UNHEALTHY",
+        ClusterState::Unknown => "unknown",
+        ClusterState::Warning => "warning",
+        ClusterState::Healthy => "healthy",
     }
 }
 
+fn level(state: ClusterState) -> Level {
+    match state {
+        ClusterState::Down | ClusterState::Unhealthy => Level::Problem,
+        ClusterState::Unknown | ClusterState::Warning => Level::Warning,
+        ClusterState::Healthy => Level::Normal,
+    }
+}
+
+/// Returns the cells of one cluster's row. A missing value is shown as a dash.
 fn row(cluster: &ClusterSummary) -> [String; 7] {
-    let mut issues = cluster.problems.iter().chain(&cluster.warnings);
-    let first = issues.next().map_or("", Message::text);
-    let more = match issues.count() {
-        0 => String::new(),
-        count => format!(" (+{count} more)"),
+    let primary = if cluster.standby {
+        Some("(standby)".to_owned())
+    } else {
+        cluster.primary.as_deref().map(cell)
     };
-    let dash = || "-".to_owned();
+    let epoch = cluster.epoch.map(|epoch| epoch.to_string());
+    let available = cluster
+        .available
+        .zip(cluster.members)
+        .map(|(available, all)| format!("{available}/{all}"));
+    let failover = cluster.failover.as_ref().map(|forecast| forecast.reason.to_owned());
+
+    let or_dash = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
     [
         cell(&cluster.cluster),
-        label(cluster.state).0.to_owned(),
-        if cluster.standby {
-            "(standby)".to_owned()
-        } else {
-            cluster.primary.as_deref().map_or_else(dash, cell)
-        },
-        cluster.epoch.map_or_else(dash, |epoch| epoch.to_string()),
-        cluster
-            .available
-            .zip(cluster.members)
-            .map_or_else(dash, |(available, all)| format!("{available}/{all}")),
-        cluster
-            .failover
-            .as_ref()
-            .map_or_else(dash, |forecast| forecast.reason.to_owned()),
-        cell(first) + &more,
+        label(cluster.state).to_owned(),
+        or_dash(primary),
+        or_dash(epoch),
+        or_dash(available),
+        or_dash(failover),
+        first_issue(cluster),
     ]
+}
+
+/// Returns the cluster's first problem or warning, and how many more it has. Empty if it has none.
+fn first_issue(cluster: &ClusterSummary) -> String {
+    let mut issues = cluster.problems.iter().chain(&cluster.warnings);
+    let Some(first) = issues.next() else {
+        return String::new();
+    };
+
+    let text = cell(first.text());
+    match issues.count() {
+        0 => text,
+        count => format!("{text} (+{count} more)"),
+    }
 }
 
 /// Shortens `text` and removes control characters. Other teams write these records, and must not control the terminal.

@@ -25,47 +25,60 @@ pub(crate) fn text(status: &Status, colours: bool) -> String {
         messages: Messages::new(&status.members),
         text: String::new(),
     };
+
     page.add_once(Level::Problem, "!  ", &status.problems);
     page.add_once(Level::Warning, "~  ", &status.warnings);
-    let role = status
-        .link
-        .as_ref()
-        .filter(|link| link.standby)
-        .map(|link| ("leader", &link.leader));
-    let (title, name) = role.unwrap_or(("primary", &status.primary));
-    let name = name.as_deref().unwrap_or("none");
-    let mut head = format!("cluster {}   epoch {}   {title} {name}", status.cluster, status.epoch);
-    if let (Some(since), Some(reason)) = (&status.since, &status.reason) {
-        head.push_str(&format!("   since {since} ({reason})"));
-    }
-    page.add(Level::Normal, &head);
+    add_summary(&mut page, status);
+
+    page.text.push('\n');
+    add_table(&mut page, &status.members);
+
+    page.text.push('\n');
+    add_details(&mut page, status);
+
+    format!("{}\n", page.text.trim_end())
+}
+
+/// Adds the headline, the link to another site, the failover readiness, and when the data was last verified.
+fn add_summary(page: &mut Page<'_>, status: &Status) {
+    page.add(Level::Normal, &headline(status));
+
     if let Some(link) = &status.link {
-        page.add(
-            Level::of_link(link),
-            &format!("{}: {}", link.sides(), link.details().join(", ")),
-        );
+        let line = format!("{}: {}", link.sides(), link.details().join(", "));
+        page.add(Level::of_link(link), &line);
     }
+
     if let Some(forecast) = &status.failover {
-        let (level, verdict) = (Level::of_forecast(forecast), forecast.verdict());
+        let level = Level::of_forecast(forecast);
         if forecast.ready {
             page.add(level, &forecast.summary().to_string());
             page.add(level, &forecast.describe_estimate());
         } else if !status.warnings.contains(&forecast.summary()) {
             // Without a warning, the cause is among the problems.
-            page.add(level, &verdict);
+            page.add(level, &forecast.verdict());
         }
     }
+
     if status.epoch > 0 {
-        page.add(
-            Level::Normal,
-            &format!("data last verified: {}", display::verified(&status.members).join("; ")),
-        );
+        let line = format!("data last verified: {}", display::verified(&status.members).join("; "));
+        page.add(Level::Normal, &line);
     }
-    page.text.push('\n');
-    add_table(&mut page, &status.members);
-    page.text.push('\n');
-    add_details(&mut page, status);
-    format!("{}\n", page.text.trim_end())
+}
+
+/// Returns the line with the cluster's name, its epoch, and its primary or standby leader.
+fn headline(status: &Status) -> String {
+    let role = match &status.link {
+        Some(link) if link.standby => format!("leader {}", link.leader.as_deref().unwrap_or("none")),
+        _ => format!("primary {}", status.primary.as_deref().unwrap_or("none")),
+    };
+
+    let mut line = format!("cluster {}   epoch {}   {role}", status.cluster, status.epoch);
+    if let Some(since) = &status.since
+        && let Some(reason) = &status.reason
+    {
+        line.push_str(&format!("   since {since} ({reason})"));
+    }
+    line
 }
 
 /// Wrapped and optionally coloured output.
@@ -93,10 +106,18 @@ impl Page<'_> {
 
 /// Makes a line red, yellow or green if `colours` is set.
 pub(super) fn paint(colours: bool, level: Level, line: String) -> String {
+    const ANSI_RED: u8 = 31;
+    const ANSI_GREEN: u8 = 32;
+    const ANSI_YELLOW: u8 = 33;
+
+    if !colours {
+        return line;
+    }
+
     let code = match level {
-        Level::Problem if colours => 31,
-        Level::Warning if colours => 33,
-        Level::Good if colours => 32,
+        Level::Problem => ANSI_RED,
+        Level::Warning => ANSI_YELLOW,
+        Level::Good => ANSI_GREEN,
         _ => return line,
     };
     format!("\x1b[{code}m{line}\x1b[0m")
@@ -106,33 +127,35 @@ pub(super) fn paint(colours: bool, level: Level, line: String) -> String {
 pub(super) fn aligned<'a>(rows: impl Iterator<Item = &'a [String]>) -> Vec<String> {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
+
     for row in rows {
         table.add_row(row.iter().map(|cell| cell.replace('\n', " ")));
     }
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
     }
+
     table.lines().map(|line| line.trim_end().to_owned()).collect()
 }
 
 /// Adds the member table. If it is too wide, each name and address gets a line above the other columns.
 fn add_table(page: &mut Page<'_>, members: &[MemberStatus]) {
-    let rows: Vec<_> = once(COLUMNS.map(str::to_owned))
-        .chain(members.iter().map(display::row))
-        .collect();
-    let mut lines = aligned(rows.iter().map(|row| &row[..]));
-    if lines.iter().any(|line| line.chars().count() > WIDTH) {
-        let rest = aligned(rows.iter().map(|row| &row[2..]));
+    let mut rows = vec![COLUMNS.map(str::to_owned)];
+    rows.extend(members.iter().map(display::row));
+
+    let mut lines = aligned(rows.iter().map(|row| row.as_slice()));
+    let is_too_wide = lines.iter().any(|line| line.chars().count() > WIDTH);
+    if is_too_wide {
+        let other_columns = aligned(rows.iter().map(|[_name, _address, rest @ ..]| rest.as_slice()));
         lines = rows
             .iter()
-            .zip(rest)
-            .map(|(row, rest)| format!("{} ({})\n{rest}", row[0], row[1]))
+            .zip(other_columns)
+            .map(|([name, address, ..], rest)| format!("{name} ({address})\n{rest}"))
             .collect();
     }
-    for (line, level) in lines
-        .iter()
-        .zip(once(Level::Normal).chain(members.iter().map(Level::of_member)))
-    {
+
+    let levels = once(Level::Normal).chain(members.iter().map(Level::of_member));
+    for (line, level) in lines.iter().zip(levels) {
         page.add(level, line);
     }
 }
@@ -142,12 +165,14 @@ fn add_details(page: &mut Page<'_>, status: &Status) {
     let reporting = status.members.iter().filter(|member| member.agent.is_some());
     let decisions: Vec<_> = reporting.map(|member| member.message().context(&member.name)).collect();
     page.add_once(Level::Normal, "", &decisions);
+
     for member in &status.members {
         let tags = display::tags(member);
         if !tags.is_empty() {
             page.add(Level::Normal, &format!("{} tags: {}", member.name, tags.join(" ")));
         }
     }
+
     if !status.not_promoted.is_empty() {
         let names: Vec<_> = status.not_promoted.keys().map(String::as_str).collect();
         page.add(
@@ -155,6 +180,7 @@ fn add_details(page: &mut Page<'_>, status: &Status) {
             &format!("not eligible for promotion: {}", names.join(", ")),
         );
     }
+
     let reasons = status
         .members
         .iter()
@@ -170,27 +196,28 @@ pub(crate) fn history_text(records: &[HistoryRecord]) -> String {
     records.iter().map(history_entry).collect::<Vec<_>>().join("\n")
 }
 
+/// Renders the paragraph about one role change.
 fn history_entry(record: &HistoryRecord) -> String {
-    let RoleChange {
-        epoch,
-        at,
-        cause,
-        servers,
-        phases,
-        downtime,
-        impact,
-        notes,
-        ..
-    } = RoleChange::of(record);
-    let phases = phases.map(|(name, ms)| format!("{name} {ms:.1}"));
+    const PHASES_PER_LINE: usize = 3;
+
+    let change = RoleChange::of(record);
+    let headline = format!(
+        "epoch {}   {}   {}   {}   {}",
+        change.epoch, change.at, change.cause, change.servers, change.downtime
+    );
+    let phases = change.phases.map(|(name, ms)| format!("{name} {ms:.1}"));
+    let (early_phases, late_phases) = phases.split_at(PHASES_PER_LINE);
+
     let mut lines = vec![
-        format!("epoch {epoch}   {at}   {cause}   {servers}   {downtime}"),
-        format!("phases (ms): {},", phases[..3].join(", ")),
-        phases[3..].join(", "),
-        impact.join("   "),
+        headline,
+        format!("phases (ms): {},", early_phases.join(", ")),
+        late_phases.join(", "),
+        change.impact.join("   "),
     ];
-    lines.extend(notes);
-    wrap(&lines.join("\n")).join("\n") + "\n"
+    lines.extend(change.notes);
+
+    let paragraph = lines.join("\n");
+    wrap(&paragraph).join("\n") + "\n"
 }
 
 #[cfg(test)]

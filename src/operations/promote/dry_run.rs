@@ -46,6 +46,19 @@ pub(crate) enum DrainForecast {
     Unknown(Message),
 }
 
+impl DrainForecast {
+    /// Returns the report's line about the drain on the primary `from`.
+    fn describe(&self, from: &str) -> String {
+        match self {
+            Self::OpenTransactions(0) => format!("drain: no transaction is open on {from}"),
+            Self::OpenTransactions(count) => {
+                format!("drain: would wait up to switchover.drain_timeout for {count} open transaction(s) on {from}")
+            }
+            Self::Unknown(why) => format!("drain: cannot list open transactions on {from}: {why}"),
+        }
+    }
+}
+
 /// How long the cluster had no writable primary during the role changes in `history`.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub(crate) struct Downtime {
@@ -62,24 +75,27 @@ pub(crate) struct Downtime {
 impl Downtime {
     /// Summarizes the switchovers (`planned`) or failovers in `history`, if there are any.
     pub(crate) fn of(history: &[HistoryRecord], planned: bool) -> Option<Self> {
-        let same_kind = |record: &&HistoryRecord| match planned {
-            true => record.cause == Reason::Switchover,
-            false => record.cause.is_failover(),
-        };
-        let mut durations: Vec<f64> = history
-            .iter()
-            .filter(same_kind)
-            .map(|record| record.phases.total())
-            .collect();
+        let mut durations = Vec::new();
+        for record in history {
+            let is_same_kind = if planned {
+                record.cause == Reason::Switchover
+            } else {
+                record.cause.is_failover()
+            };
+            if is_same_kind {
+                durations.push(record.phases.total());
+            }
+        }
+        if durations.is_empty() {
+            return None;
+        }
+
         durations.sort_by(f64::total_cmp);
-        let (median_ms, longest_ms) = (
-            *durations.get(durations.len().saturating_sub(1) / 2)?,
-            *durations.last()?,
-        );
+        let last = durations.len() - 1;
         Some(Self {
             changes: durations.len(),
-            median_ms,
-            longest_ms,
+            median_ms: durations[last / 2],
+            longest_ms: durations[last],
             planned,
         })
     }
@@ -104,69 +120,65 @@ pub(super) async fn sessions(config: &Config, address: &str) -> Result<(Vec<Stri
     if !config.names_server() {
         return Err("mysql.user is not configured on this host".into());
     }
-    let conn = &mut LazyConnection::new(own_target(config).at(address)?);
-    let blocking = blockers::long_blockers(conn, LIMIT).await?;
-    let open = drain::count_open(conn, LIMIT).await;
-    let drain = open.map_or_else(
-        |error| DrainForecast::Unknown(error.into()),
-        DrainForecast::OpenTransactions,
-    );
-    Ok((
-        blocking.iter().map(blockers::Session::describe_with_duration).collect(),
-        drain,
-    ))
+
+    let mut conn = LazyConnection::new(own_target(config).at(address)?);
+    let blocking = blockers::long_blockers(&mut conn, LIMIT).await?;
+    let drain = match drain::count_open(&mut conn, LIMIT).await {
+        Ok(count) => DrainForecast::OpenTransactions(count),
+        Err(error) => DrainForecast::Unknown(error.into()),
+    };
+
+    let descriptions = blocking.iter().map(blockers::Session::describe_with_duration).collect();
+    Ok((descriptions, drain))
 }
 
 impl DryRunReport {
     /// Renders the report. `from` is the primary, if any.
     pub(crate) fn text(&self, from: Option<&str>) -> String {
         let from = from.unwrap_or("the primary");
-        let mut lines = Vec::new();
-        match (&self.held_up_by, &self.not_asked) {
-            (Some(sessions), _) if sessions.is_empty() => {
-                lines.push(format!("no session would block super_read_only on {from}"));
-            }
-            (Some(sessions), _) => {
-                lines.extend(
-                    sessions
-                        .iter()
-                        .map(|session| format!("would block super_read_only on {from}: {session}")),
-                );
-            }
-            (None, Some(why)) => lines.push(format!("cannot check for blocking sessions on {from}: {why}")),
-            (None, None) => {}
+
+        let mut lines = self.describe_blockers(from);
+        if let Some(drain) = &self.drain {
+            lines.push(drain.describe(from));
         }
-        lines.extend(self.drain.as_ref().map(|drain| match drain {
-            DrainForecast::OpenTransactions(0) => format!("drain: no transaction is open on {from}"),
-            DrainForecast::OpenTransactions(count) => {
-                format!("drain: would wait up to switchover.drain_timeout for {count} open transaction(s) on {from}")
-            }
-            DrainForecast::Unknown(why) => format!("drain: cannot list open transactions on {from}: {why}"),
-        }));
-        let drain = if matches!(self.drain, Some(DrainForecast::OpenTransactions(1..))) {
-            ", plus the drain"
-        } else {
-            ""
-        };
-        lines.push(format!("expected downtime: {}{drain}", self.describe_gap(from)));
-        let verdict = if self.failover.ready { "ready" } else { "NOT READY" };
-        // Sessions are queried only on a healthy primary.
-        let has_primary = self.held_up_by.is_some() || self.not_asked.is_some();
-        let label = if has_primary {
-            format!("failover if {from} fails now")
-        } else {
-            "automatic failover".to_owned()
-        };
-        lines.push(format!("{label}: {verdict}: {}", self.failover.text));
-        lines.extend(self.failover.may_be_slow().then(|| self.failover.describe_estimate()));
+
+        let would_drain = matches!(self.drain, Some(DrainForecast::OpenTransactions(1..)));
+        let drain = if would_drain { ", plus the drain" } else { "" };
+        lines.push(format!("expected downtime: {}{drain}", self.describe_downtime(from)));
+
+        lines.push(self.describe_readiness(from));
+        if self.failover.may_be_slow() {
+            lines.push(self.failover.describe_estimate());
+        }
+
         lines.join("\n") + "\n"
     }
 
-    fn describe_gap(&self, from: &str) -> String {
-        let earlier = self.expected_gap.as_ref().map_or_else(
-            || "unknown (no comparable role change in the history)".to_owned(),
-            Downtime::describe,
-        );
+    /// Returns the lines about blocking sessions on the primary `from`. There are none without a healthy primary.
+    fn describe_blockers(&self, from: &str) -> Vec<String> {
+        let mut lines = Vec::new();
+
+        if let Some(sessions) = &self.held_up_by {
+            if sessions.is_empty() {
+                lines.push(format!("no session would block super_read_only on {from}"));
+            }
+            for session in sessions {
+                lines.push(format!("would block super_read_only on {from}: {session}"));
+            }
+        } else if let Some(why) = &self.not_asked {
+            lines.push(format!("cannot check for blocking sessions on {from}: {why}"));
+        }
+
+        lines
+    }
+
+    /// Estimates the downtime from earlier role changes, plus any wait for the lease of the primary `from`.
+    fn describe_downtime(&self, from: &str) -> String {
+        let earlier = match &self.expected_gap {
+            Some(downtime) => downtime.describe(),
+            None => "unknown (no comparable role change in the history)".to_owned(),
+        };
+
         match self.lease_left_ms {
             None | Some(0) => earlier,
             Some(ms) => {
@@ -174,6 +186,20 @@ impl DryRunReport {
                 format!("up to {left} s until the lease of {from} expires (agent unresponsive), plus {earlier}")
             }
         }
+    }
+
+    /// Says whether an automatic failover would succeed.
+    fn describe_readiness(&self, from: &str) -> String {
+        // Sessions are queried only on a healthy primary.
+        let has_primary = self.held_up_by.is_some() || self.not_asked.is_some();
+        let label = if has_primary {
+            format!("failover if {from} fails now")
+        } else {
+            "automatic failover".to_owned()
+        };
+
+        let verdict = if self.failover.ready { "ready" } else { "NOT READY" };
+        format!("{label}: {verdict}: {}", self.failover.text)
     }
 }
 

@@ -19,90 +19,107 @@ use mysql_ha_core::records::topology;
 /// Its node can remain for as long, so a switchover may still look possible. The estimate compares the wall clocks of
 /// two hosts and is for display only.
 pub(super) fn silent_lease(snapshot: &ClusterSnapshot, ages: &Ages) -> Option<Duration> {
-    let (topology, lease) = (snapshot.topology.record()?, snapshot.lease.record()?);
-    let ago = |at: &Wall| (ages.between)(at, &ages.now);
+    let topology = snapshot.topology.record()?;
+    let lease = snapshot.lease.record()?;
+
+    let age_of = |at: &Wall| (ages.between)(at, &ages.now);
     let silence = match snapshot.agents.get(&lease.name) {
-        Some(agent) => ago(&agent.record.at).filter(|age| *age > ages.fresh_within)?,
+        Some(agent) => {
+            let report_age = age_of(&agent.record.at)?;
+            if report_age <= ages.fresh_within {
+                return None;
+            }
+            report_age
+        }
+        // No other agent has detected the loss yet.
         None if topology.primary.is_some() => Duration::ZERO,
         // The first agent to detect the loss recorded the time.
-        None => ago(&topology.since).unwrap_or_default(),
+        None => age_of(&topology.since).unwrap_or_default(),
     };
+
     // A manual promotion does not wait for a paused lease either. It proves the old primary read-only instead.
-    let ended = lease.released || lease.paused.is_some();
-    Some(if ended {
-        Duration::ZERO
-    } else {
-        Duration::from_millis(lease.ttl_ms).saturating_sub(silence)
-    })
+    if lease.released || lease.paused.is_some() {
+        return Some(Duration::ZERO);
+    }
+    Some(Duration::from_millis(lease.ttl_ms).saturating_sub(silence))
 }
 
 /// Adds the candidates, the expected loss and any warnings to the plan. `named` is the operator's target, if any.
 pub(super) fn describe(mut plan: Plan, ctx: &Context<'_>, topology: &Topology, named: Option<&str>) -> Plan {
-    let ineligible = |name: &str| {
-        let why_not = if named == Some(name) {
-            why_not_promotable
+    let snapshot = &ctx.view.snapshot;
+    let old_primary = ctx.last_writer();
+    plan.from = Some(old_primary.unwrap_or("nobody").to_owned());
+
+    for name in topology.members.keys() {
+        let obstacle = if named == Some(name) {
+            why_not_promotable(snapshot, topology, name, plan.allow_newer)
         } else {
-            why_not_chosen
+            why_not_chosen(snapshot, topology, name, plan.allow_newer)
         };
-        why_not(&ctx.view.snapshot, topology, name, plan.allow_newer)
-    };
-    let old_primary = ctx.last_writer().map(str::to_owned);
-    plan.from = Some(old_primary.clone().unwrap_or_else(|| "nobody".to_owned()));
-    plan.candidates = topology
-        .members
-        .keys()
-        .map(|name| candidate(ctx, name, ineligible(name)))
-        .collect();
+        plan.candidates.push(candidate(ctx, name, obstacle));
+    }
+
     let votes = ExpectedVotes::for_promotion(ctx, named, plan.forced);
     if plan.forced || topology.durability.mode == DurabilityMode::Async {
         plan.would_be_lost = would_be_lost(ctx, topology, &votes.locks());
     }
+
     if plan.forced {
-        plan.second_writer = second_writer(ctx, old_primary.as_deref());
-        let mut voters: Vec<&str> = votes
+        plan.second_writer = second_writer(ctx, old_primary);
+
+        let sync_voters: Vec<&str> = votes
             .locks()
             .into_iter()
             .map(|(_, lock)| lock.record.name.as_str())
+            .filter(|name| !non_sync::is_outside(snapshot, name))
             .collect();
-        voters.retain(|name| !non_sync::is_outside(&ctx.view.snapshot, name));
-        plan.warnings
-            .extend(no_replica_left(topology.durability.mode, &voters, plan.to.as_deref()));
+        if let Some(warning) = no_replica_left(topology.durability.mode, &sync_voters, plan.to.as_deref()) {
+            plan.warnings.push(warning);
+        }
     }
+
     plan
 }
 
 /// Warns if no other server is available to acknowledge the commits of `target`.
 fn no_replica_left(mode: DurabilityMode, voters: &[&str], target: Option<&str>) -> Option<Message> {
-    let target = target.filter(|_| mode == DurabilityMode::Lossless)?;
-    voters.iter().all(|voter| *voter == target).then(|| {
-        Message::new(format!(
-            "no replica is left: writes on {target} hang until one connects or durability degrades"
-        ))
-        .with_hint("restore a replica; degrading takes degrade.check_period × degrade.allow_times, if enabled")
-    })
+    let target = target?;
+    let has_replica = voters.iter().any(|voter| *voter != target);
+    if mode != DurabilityMode::Lossless || has_replica {
+        return None;
+    }
+
+    let warning = format!("no replica is left: writes on {target} hang until one connects or durability degrades");
+    let hint = "restore a replica; degrading takes degrade.check_period × degrade.allow_times, if enabled";
+    Some(Message::new(warning).with_hint(hint))
 }
 
+/// Returns the plan's entry for the member `name`. `obstacle` is why it cannot be promoted, if so.
 fn candidate(ctx: &Context<'_>, name: &str, obstacle: Option<Message>) -> Candidate {
-    let server = ctx.agent(name).and_then(|agent| agent.server.as_ref());
-    let received = server.map(|server| {
-        let received = Message::new(format!("has received {}", server.received()));
-        let Some(ineligible) = server.ineligible.first() else {
-            return received;
-        };
-
-        let caveat = ineligible.why.clone();
-        received.and(caveat.context("promoted automatically only as a last resort"))
-    });
-
-    let why = obstacle.clone().or(received).unwrap_or_default();
     Candidate {
         name: name.to_owned(),
         fit: obstacle.is_none(),
         soon: false,
-        why,
+        why: obstacle.unwrap_or_else(|| describe_received(ctx, name)),
     }
 }
 
+/// Says what the member `name` has received, and its first eligibility problem if any. Empty without a report.
+fn describe_received(ctx: &Context<'_>, name: &str) -> Message {
+    let Some(server) = ctx.agent(name).and_then(|agent| agent.server.as_ref()) else {
+        return Message::default();
+    };
+
+    let received = Message::new(format!("has received {}", server.received()));
+    let Some(ineligible) = server.ineligible.first() else {
+        return received;
+    };
+
+    let caveat = ineligible.why.clone();
+    received.and(caveat.context("promoted automatically only as a last resort"))
+}
+
+/// Describes the transactions that an election with only these `votes` would lose.
 fn would_be_lost(ctx: &Context<'_>, topology: &Topology, votes: &[Lock<'_>]) -> String {
     let lost = topology::not_received(topology, ctx, votes);
     let known = if lost.is_empty() {
@@ -116,12 +133,14 @@ fn would_be_lost(ctx: &Context<'_>, topology: &Topology, votes: &[Lock<'_>]) -> 
 /// Returns a split-brain warning unless the lease was released or the old primary is reported read-only.
 fn second_writer(ctx: &Context<'_>, old_primary: Option<&str>) -> Option<Message> {
     let released = ctx.lease_node().is_some_and(|lease| lease.record.released);
-    let read_only = old_primary
+    let server = old_primary
         .and_then(|name| ctx.agent(name))
         .and_then(|agent| agent.server.as_ref());
-    if released || read_only.is_some_and(|server| !server.writable) {
+    let is_read_only = server.is_some_and(|server| !server.writable);
+    if released || is_read_only {
         return None;
     }
+
     let old_primary = old_primary.unwrap_or("the old primary");
     Some(
         Message::new(format!(

@@ -15,34 +15,40 @@ pub(super) enum Stay {
     Refused(Message),
 }
 
-/// Returns the reason for not switching over, or `None` if `plan` decides.
+/// Returns the reason for not switching over. `None` means that `plan` may be executed, unless it is itself refused.
 pub(super) fn reason_to_stay(config: &Config, snapshot: &ClusterSnapshot, plan: &Plan) -> Option<Stay> {
     let name = &config.name;
-    let refused = |why| Some(Stay::Refused(why));
-    let primary = snapshot.topology.record().map(|topology| topology.primary.as_ref());
+    let topology = snapshot.topology.record();
+
     // Without a topology the primary is unknown, so do not report success.
-    if primary.flatten().is_some_and(|primary| primary != name) {
+    let primary = topology.and_then(|topology| topology.primary.as_ref());
+    if primary.is_some_and(|primary| primary != name) {
         return Some(Stay::NotPrimary);
     }
+
     if config.failover.mode != Mode::Automatic {
-        return refused(
-            Message::new("failover.mode does not allow an automatic switchover").with_hint("mysql-ha-agent promote"),
-        );
+        let why = Message::new("failover.mode does not allow an automatic switchover");
+        return Some(Stay::Refused(why.with_hint("mysql-ha-agent promote")));
     }
+
     if snapshot.lease.record().is_some_and(|lease| lease.paused.is_some()) {
-        return refused(Message::new("automatic role changes are paused").with_hint("mysql-ha-agent resume"));
+        let why = Message::new("automatic role changes are paused").with_hint("mysql-ha-agent resume");
+        return Some(Stay::Refused(why));
     }
+
     // This server may be about to be promoted.
-    if primary == Some(None) {
-        return refused(
-            Message::new("the cluster has no primary").with_hint("check 'mysql-ha-agent status' and try again"),
-        );
+    if topology.is_some() && primary.is_none() {
+        let why = Message::new("the cluster has no primary").with_hint("check 'mysql-ha-agent status' and try again");
+        return Some(Stay::Refused(why));
     }
+
     // The request would be a manual promotion, which bypasses the cooldown and `failover.max_lag`. It could lose writes
     // without an operator's consent.
     if plan.after_loss {
-        return refused(format!("{name} cannot hand over: mysqld or the agent is not responding").into());
+        let why = format!("{name} cannot hand over: mysqld or the agent is not responding");
+        return Some(Stay::Refused(why.into()));
     }
+
     None
 }
 

@@ -83,25 +83,11 @@ impl Plan {
 
     /// Renders the plan.
     pub(crate) fn text(&self) -> String {
-        let mut text = match (&self.refused, &self.from, &self.to) {
-            (Some(why), _, _) => format!("refused: {why}\n"),
-            // Only a dry run has `foresight`.
-            (None, Some(from), Some(to)) if self.forced && self.dry_run_report.is_none() => {
-                format!(
-                    "forcing a failover from {from} to {to}, which loses {}\n",
-                    self.would_be_lost
-                )
-            }
-            (None, Some(from), Some(to)) => {
-                let action = if self.after_loss { "fail over" } else { "switch over" };
-                format!(
-                    "would {action} from {from} to {to}; would lose {}\n",
-                    self.would_be_lost
-                )
-            }
-            _ => String::new(),
-        };
-        if let (Some(blocker), Some(from)) = (&self.held_up, &self.from) {
+        let mut text = self.headline().unwrap_or_default();
+
+        if let Some(blocker) = &self.held_up
+            && let Some(from) = &self.from
+        {
             text.push_str(&format!(
                 "a switchover would wait up to --timeout for a blocked write on {from}: {blocker}\n"
             ));
@@ -109,23 +95,55 @@ impl Plan {
         if let Some(why) = &self.second_writer {
             text.push_str(&format!("SPLIT-BRAIN RISK: {why}\n"));
         }
+
         for candidate in &self.candidates {
-            let verdict = match (candidate.fit, candidate.soon) {
-                // The election itself may be what is refused.
-                (true, _) if self.after_loss && self.refused.is_some() => "is a candidate",
-                (true, _) => "can be promoted",
-                (false, true) => "can be promoted soon",
-                (false, false) => "cannot be promoted",
-            };
-            let repeated = format!("{} {verdict}: ", candidate.name);
-            let why = candidate.why.to_string();
-            let why = why.strip_prefix(&repeated).unwrap_or(&why);
-            text.push_str(&format!("  {:<16} {verdict}: {why}\n", candidate.name));
+            text.push_str(&self.candidate_line(candidate));
         }
+
         text.push_str(&self.warnings_text());
         if let Some(dry_run_report) = &self.dry_run_report {
             text.push_str(&dry_run_report.text(self.from.as_deref()));
         }
         text
+    }
+
+    /// Returns the first line: the refusal, or else the role change. `None` if one of its two servers is unknown.
+    fn headline(&self) -> Option<String> {
+        if let Some(why) = &self.refused {
+            return Some(format!("refused: {why}\n"));
+        }
+
+        let from = self.from.as_ref()?;
+        let to = self.to.as_ref()?;
+        let loss = &self.would_be_lost;
+
+        let is_dry_run = self.dry_run_report.is_some();
+        if self.forced && !is_dry_run {
+            return Some(format!("forcing a failover from {from} to {to}, which loses {loss}\n"));
+        }
+
+        let action = if self.after_loss { "fail over" } else { "switch over" };
+        Some(format!("would {action} from {from} to {to}; would lose {loss}\n"))
+    }
+
+    /// Says whether `candidate` can be promoted, and why.
+    fn candidate_line(&self, candidate: &Candidate) -> String {
+        let is_election_refused = self.after_loss && self.refused.is_some();
+        let verdict = if candidate.fit && is_election_refused {
+            "is a candidate"
+        } else if candidate.fit {
+            "can be promoted"
+        } else if candidate.soon {
+            "can be promoted soon"
+        } else {
+            "cannot be promoted"
+        };
+
+        // A reason may already start with the name and the verdict. Print them only once.
+        let repeated = format!("{} {verdict}: ", candidate.name);
+        let why = candidate.why.to_string();
+        let why = why.strip_prefix(&repeated).unwrap_or(&why);
+
+        format!("  {:<16} {verdict}: {why}\n", candidate.name)
     }
 }

@@ -24,71 +24,142 @@ const NOTABLE: &str = "version sql_* *time_zone *_server transaction_isolation t
 /// How many differences are explained. The others are only named.
 const EXPLAINED: usize = 8;
 
-/// Describes how `candidate` differs from `primary`, most important first. `accepted` are patterns to leave out.
-pub(super) fn describe(primary: &Setup, candidate: &Setup, accepted: &[String]) -> Option<String> {
-    let mut all = Vec::new();
-    for (name, kind) in primary
-        .plugins
-        .iter()
-        .filter(|(name, _)| !candidate.plugins.contains_key(*name))
-    {
-        all.push(match kind.as_str() {
-            "AUTHENTICATION" => (
-                0,
-                name,
-                format!("accounts that use {name} cannot log in (the plugin is not active)"),
-            ),
-            _ => (1, name, format!("{name} is not loaded")),
-        });
-    }
-    let added = candidate
-        .plugins
-        .keys()
-        .filter(|name| !primary.plugins.contains_key(*name));
-    all.extend(added.map(|name| (2, name, format!("{name} is loaded in addition"))));
-    // A variable that one server lacks comes with a version or a plugin, and those are compared.
-    for (name, old) in &primary.variables {
-        let Some(new) = candidate.variables.get(name).filter(|new| *new != old) else {
-            continue;
-        };
-        if old.starts_with('/') && new.starts_with('/') {
-            continue;
-        }
-        let is_notable = matches(NOTABLE.split(' '), name);
-        let is_plain = |value: &str| matches!(value, "ON" | "OFF") || value.parse::<f64>().is_ok();
-        let text = match is_notable || (is_plain(old) && is_plain(new)) {
-            true => format!("{name} changes from '{old}' to '{new}'"),
-            false => format!("{name} changes"),
-        };
-        all.push((if is_notable { 3 } else { 4 }, name, text));
-    }
-    all.retain(|(_, name, _)| !matches(IGNORED.split(' ').chain(accepted.iter().map(String::as_str)), name));
-    all.sort();
-    let others: Vec<&str> = all.iter().skip(EXPLAINED).map(|(_, name, _)| name.as_str()).collect();
-    let others = (!others.is_empty()).then(|| format!("{} more: {}", others.len(), others.join(", ")));
-    let parts: Vec<String> = all
-        .into_iter()
-        .take(EXPLAINED)
-        .map(|(.., text)| text)
-        .chain(others)
-        .collect();
-    (!parts.is_empty()).then(|| parts.join("; "))
+/// The kinds of difference, most important first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    MissingAuthenticationPlugin,
+    MissingPlugin,
+    ExtraPlugin,
+    NotableVariable,
+    OtherVariable,
 }
 
-/// A pattern may begin or end with `*`.
-fn matches<'a>(mut patterns: impl Iterator<Item = &'a str>, name: &str) -> bool {
-    patterns.any(|pattern| {
-        match (
-            pattern.starts_with('*'),
-            pattern.trim_matches('*'),
-            pattern.ends_with('*'),
-        ) {
-            (true, part, true) => name.contains(part),
-            (true, part, false) => name.ends_with(part),
-            (false, part, true) => name.starts_with(part),
-            (false, part, false) => name == part,
+/// A variable, plugin or component that differs. Differences sort by kind, then by name.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Difference<'a> {
+    kind: Kind,
+    name: &'a str,
+    explanation: String,
+}
+
+/// Describes how `candidate` differs from `primary`, most important first. `accepted` are patterns to leave out.
+/// Returns `None` if no difference remains.
+pub(super) fn describe(primary: &Setup, candidate: &Setup, accepted: &[String]) -> Option<String> {
+    let mut differences = plugin_differences(primary, candidate);
+    differences.extend(variable_differences(primary, candidate));
+
+    for pattern in IGNORED.split(' ').chain(accepted.iter().map(String::as_str)) {
+        differences.retain(|difference| !matches(pattern, difference.name));
+    }
+    if differences.is_empty() {
+        return None;
+    }
+
+    differences.sort();
+    let only_named = differences.split_off(EXPLAINED.min(differences.len()));
+
+    let mut parts: Vec<String> = differences
+        .into_iter()
+        .map(|difference| difference.explanation)
+        .collect();
+    if !only_named.is_empty() {
+        let names: Vec<&str> = only_named.iter().map(|difference| difference.name).collect();
+        parts.push(format!("{} more: {}", names.len(), names.join(", ")));
+    }
+    Some(parts.join("; "))
+}
+
+/// Returns the plugins and components that only one of the two servers has.
+fn plugin_differences<'a>(primary: &'a Setup, candidate: &'a Setup) -> Vec<Difference<'a>> {
+    let mut differences = Vec::new();
+
+    for (name, plugin_type) in &primary.plugins {
+        if candidate.plugins.contains_key(name) {
+            continue;
         }
-    })
+
+        if plugin_type == "AUTHENTICATION" {
+            differences.push(Difference {
+                kind: Kind::MissingAuthenticationPlugin,
+                name,
+                explanation: format!("accounts that use {name} cannot log in (the plugin is not active)"),
+            });
+        } else {
+            differences.push(Difference {
+                kind: Kind::MissingPlugin,
+                name,
+                explanation: format!("{name} is not loaded"),
+            });
+        }
+    }
+
+    for name in candidate.plugins.keys() {
+        if !primary.plugins.contains_key(name) {
+            differences.push(Difference {
+                kind: Kind::ExtraPlugin,
+                name,
+                explanation: format!("{name} is loaded in addition"),
+            });
+        }
+    }
+
+    differences
+}
+
+/// Returns the variables that have different values on the two servers, except for paths.
+fn variable_differences<'a>(primary: &'a Setup, candidate: &Setup) -> Vec<Difference<'a>> {
+    let mut differences = Vec::new();
+
+    for (name, old) in &primary.variables {
+        // A variable that one server lacks comes with a version or a plugin, and those are compared.
+        let Some(new) = candidate.variables.get(name) else {
+            continue;
+        };
+        let are_paths = old.starts_with('/') && new.starts_with('/');
+        if old == new || are_paths {
+            continue;
+        }
+
+        let is_notable = NOTABLE.split(' ').any(|pattern| matches(pattern, name));
+        let kind = if is_notable {
+            Kind::NotableVariable
+        } else {
+            Kind::OtherVariable
+        };
+
+        let may_show_values = is_notable || (is_switch_or_number(old) && is_switch_or_number(new));
+        let explanation = if may_show_values {
+            format!("{name} changes from '{old}' to '{new}'")
+        } else {
+            format!("{name} changes")
+        };
+        differences.push(Difference {
+            kind,
+            name,
+            explanation,
+        });
+    }
+
+    differences
+}
+
+fn is_switch_or_number(value: &str) -> bool {
+    matches!(value, "ON" | "OFF") || value.parse::<f64>().is_ok()
+}
+
+/// Returns whether `name` matches `pattern`, which may begin or end with the wildcard `*`.
+fn matches(pattern: &str, name: &str) -> bool {
+    let literal = pattern.trim_matches('*');
+
+    if pattern.starts_with('*') && pattern.ends_with('*') {
+        name.contains(literal)
+    } else if pattern.starts_with('*') {
+        name.ends_with(literal)
+    } else if pattern.ends_with('*') {
+        name.starts_with(literal)
+    } else {
+        name == literal
+    }
 }
 
 #[cfg(test)]

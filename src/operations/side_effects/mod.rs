@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use crate::config::Config;
 use crate::local_server::target::own_target;
 use crate::mysql::facts::setup::{self, Setup};
-use mysql_ha_core::model::facts::DumpThread;
+use crate::operations::session::reported_server;
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::Topology;
@@ -19,81 +19,84 @@ use mysql_ha_core::model::snapshot::ClusterSnapshot;
 /// The longest that an unresponsive member delays the command.
 const LIMIT: Duration = Duration::from_secs(2);
 
-/// Inspects the healthy members. `target` is the member to promote; `None` considers every candidate.
+/// The setup of each member that could be inspected, by name.
+type Setups<'a> = BTreeMap<&'a str, Setup>;
+
+/// Inspects the healthy members, and returns warnings about a promotion. `target` is the member to promote; `None`
+/// considers every candidate.
 pub(crate) async fn inspect(config: &Config, snapshot: &ClusterSnapshot, target: Option<&str>) -> Vec<Message> {
     let Some(topology) = snapshot.topology.record() else {
         return Vec::new();
     };
-    let mut warnings = Warnings::default();
     if !config.names_server() {
-        warnings.add(
-            "side effects were not checked: mysql.user is not set",
-            "run 'check' on a database host",
-        );
-        return warnings.0;
+        let warning = Message::new("side effects were not checked: mysql.user is not set");
+        return vec![warning.with_hint("run 'check' on a database host")];
     }
-    let agent = |name: &str| snapshot.agents.get(name).map(|node| &node.record);
-    let healthy = |name: &str| {
-        agent(name)
-            .and_then(|agent| agent.server.as_ref())
-            .is_some_and(|server| server.healthy)
-    };
-    let mut requests = Vec::new();
-    for (name, member) in topology.members.iter().filter(|(name, _)| healthy(name)) {
-        if let Ok(server) = own_target(config).at(&member.address) {
-            requests.push(async move { (name, setup::read(&server, &config.heartbeat.schema, LIMIT).await) });
-        }
-    }
-    let mut setups = BTreeMap::new();
-    for (name, result) in join_all(requests).await {
-        match result {
-            Ok(setup) => drop(setups.insert(name, setup)),
-            Err(error) => warnings.add(
-                error.message().context(format!("cannot inspect {name}")),
-                "run 'check' on that host",
-            ),
-        }
-    }
-    let tls = config.mysql.replication.tls;
-    let needs_tls = tls.unwrap_or_else(|| setups.values().any(|setup| setup.channel_tls));
-    let primary = topology.primary.as_ref().and_then(|name| setups.get(name));
-    let mut differences: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+
+    let mut warnings = Warnings::default();
+    let setups = read_setups(config, snapshot, topology, &mut warnings).await;
+
+    let primary = topology.primary.as_deref().and_then(|name| setups.get(name));
+    let configured_tls = config.mysql.replication.tls;
+    let needs_tls = configured_tls.unwrap_or_else(|| setups.values().any(|setup| setup.channel_tls));
+
+    let mut candidates = Vec::new();
     for (&name, setup) in &setups {
-        warnings.member(name, setup, tls);
-        if topology.primary.as_ref() == Some(name) {
+        warnings.member(name, setup, configured_tls);
+
+        if topology.primary.as_deref() == Some(name) {
             warnings.primary(name, setup, topology);
-        } else if target.map_or_else(
-            || agent(name).is_some_and(|agent| agent.priority > 0 && !agent.non_sync),
-            |target| target == name,
-        ) {
+        } else if is_candidate(snapshot, name, target) {
             warnings.candidate(name, setup, primary, needs_tls);
-            for (other, member) in &topology.members {
-                let reported = agent(other).and_then(|agent| Some(&agent.server.as_ref()?.executed));
-                let executed = setups.get(other).map(|setup| &setup.executed).or(reported);
-                let streams =
-                    |primary: &Setup| primary.binlog_clients.iter().any(|it| it.replica == member.server_uuid);
-                let is_current =
-                    snapshot.last_writer() == Some(other) || (executed.is_none() && primary.is_some_and(streams));
-                if other != name && !is_current {
-                    warnings.purged(name, setup, primary, other, executed);
-                }
-            }
-            let accepted = &config.failover.accepted_differences;
-            if let Some(text) = primary.and_then(|primary| differences::describe(primary, setup, accepted)) {
-                differences.entry(text).or_default().push(name);
-            }
+            warnings.stranded_members(name, &setups, primary, snapshot, topology);
+            candidates.push((name, setup));
         }
     }
-    if !differences.is_empty() {
-        let sentences = differences
-            .iter()
-            .map(|(text, names)| format!("after promoting {}: {text}", names.join(" or ")));
-        warnings.add(
-            sentences.collect::<Vec<_>>().join(". Also, "),
-            "configure all members alike, or list these names in failover.accepted_differences",
-        );
+
+    if let Some(primary) = primary {
+        warnings.different_settings(primary, &candidates, &config.failover.accepted_differences);
     }
     warnings.0
+}
+
+/// Reads the setups of all healthy members concurrently. Adds a warning for each read that fails.
+async fn read_setups<'a>(
+    config: &Config,
+    snapshot: &ClusterSnapshot,
+    topology: &'a Topology,
+    warnings: &mut Warnings,
+) -> Setups<'a> {
+    let mut reads = Vec::new();
+    for (name, member) in &topology.members {
+        let is_healthy = reported_server(snapshot, name).is_some_and(|server| server.healthy);
+        if is_healthy && let Ok(server) = own_target(config).at(&member.address) {
+            reads.push(async move { (name, setup::read(&server, &config.heartbeat.schema, LIMIT).await) });
+        }
+    }
+
+    let mut setups = Setups::new();
+    for (name, result) in join_all(reads).await {
+        match result {
+            Ok(setup) => {
+                setups.insert(name, setup);
+            }
+            Err(error) => {
+                let problem = error.message().context(format!("cannot inspect {name}"));
+                warnings.add(problem, "run 'check' on that host");
+            }
+        }
+    }
+    setups
+}
+
+/// Returns whether `name` is the `target` or, without one, is configured so that a failover may choose it.
+fn is_candidate(snapshot: &ClusterSnapshot, name: &str, target: Option<&str>) -> bool {
+    if let Some(target) = target {
+        return target == name;
+    }
+
+    let agent = snapshot.agents.get(name);
+    agent.is_some_and(|agent| agent.record.priority > 0 && !agent.record.non_sync)
 }
 
 #[derive(Default)]
@@ -104,6 +107,7 @@ impl Warnings {
         self.0.push(problem.into().with_hint(hint));
     }
 
+    /// Warns about a member's replication settings that a role change would break. `tls` is `mysql.replication.tls`.
     fn member(&mut self, name: &str, setup: &Setup, tls: Option<bool>) {
         for channel in &setup.extra_channels {
             self.add(
@@ -112,18 +116,21 @@ impl Warnings {
                  errant transactions",
             );
         }
+
         if setup.channel_tls && tls == Some(false) {
             self.add(
                 format!("{name} replicates with TLS, but mysql.replication.tls: false turns it off at a role change"),
                 "remove mysql.replication.tls or set it to true, then restart the agents",
             );
         }
+
         if setup.pinned_key {
             self.add(
                 format!("{name} sets SOURCE_PUBLIC_KEY_PATH and cannot log in to a primary with another RSA key"),
                 "use TLS, or install the same key pair on all members",
             );
         }
+
         if setup.auto_failover {
             self.add(
                 format!("{name} sets SOURCE_CONNECTION_AUTO_FAILOVER=1, so MySQL and the agent both change its source"),
@@ -132,14 +139,17 @@ impl Warnings {
         }
     }
 
+    /// Warns about each reader of the primary's binary log that is not a member.
     fn primary(&mut self, name: &str, setup: &Setup, topology: &Topology) {
-        for DumpThread {
-            client: account,
-            replica,
-            ..
-        } in &setup.binlog_clients
-        {
-            if replica.starts_with(account) {
+        for dump_thread in &setup.binlog_clients {
+            let account = &dump_thread.client;
+            let replica = &dump_thread.replica;
+
+            // A client that has sent no `server_uuid` is identified by its account instead.
+            let is_replica = !replica.starts_with(account);
+            let is_member = topology.members.values().any(|member| member.server_uuid == *replica);
+
+            if !is_replica {
                 self.add(
                     format!(
                         "binary log client {account} reads from the primary, and may get commits that a failover \
@@ -147,7 +157,7 @@ impl Warnings {
                     ),
                     "connect it to the router's route.changes port; see docs/guides/change-data-capture.md",
                 );
-            } else if topology.members.values().all(|member| member.server_uuid != *replica) {
+            } else if !is_member {
                 let client = format!("unmanaged replica {account} (server_uuid {replica})");
                 self.add(
                     format!("{client} stays on {name} after a promotion and receives nothing while {name} is down"),
@@ -158,44 +168,112 @@ impl Warnings {
         }
     }
 
-    /// Warns if `member` cannot catch up from the candidate `name`. Nobody knows what a member without an agent has
-    /// `executed`, so it may need anything that the primary can still send.
-    fn purged(&mut self, name: &str, setup: &Setup, primary: Option<&Setup>, member: &str, executed: Option<&GtidSet>) {
-        let unneeded = executed.or(primary.map(|primary| &primary.purged));
-        let missing = unneeded.map_or_else(|| setup.purged.clone(), |unneeded| setup.purged.subtract(unneeded));
-        if !missing.is_empty() {
-            let needs = if executed.is_some() {
-                "needs"
-            } else {
-                "is absent and may need"
+    /// Warns about each member that could not catch up from `candidate`, which must be in `setups`.
+    fn stranded_members(
+        &mut self,
+        candidate: &str,
+        setups: &Setups<'_>,
+        primary: Option<&Setup>,
+        snapshot: &ClusterSnapshot,
+        topology: &Topology,
+    ) {
+        for (name, member) in &topology.members {
+            if name == candidate || snapshot.last_writer() == Some(name) {
+                continue;
+            }
+
+            let executed = match setups.get(name.as_str()) {
+                Some(setup) => Some(&setup.executed),
+                None => reported_server(snapshot, name).map(|server| &server.executed),
             };
-            self.add(
-                format!(
-                    "{member} {needs} binary logs that {name} has purged ({})",
-                    missing.first_intervals(3)
-                ),
-                "let that member catch up first, or run 'mysql-ha-agent rejoin --clone' on it after the promotion",
-            );
+
+            // A member whose position is unknown counts as up to date while it reads the primary's binary log.
+            if executed.is_none()
+                && let Some(primary) = primary
+                && primary
+                    .binlog_clients
+                    .iter()
+                    .any(|client| client.replica == member.server_uuid)
+            {
+                continue;
+            }
+
+            self.purged(candidate, &setups[candidate], primary, name, executed);
         }
     }
 
-    /// `primary` is `None` if the primary is lost or does not answer.
+    /// Warns if the candidate `name` has purged binary logs that `member` needs. `executed` is that member's GTID set.
+    /// It is unknown without an agent, and the member may then need anything that the primary can still send.
+    fn purged(&mut self, name: &str, setup: &Setup, primary: Option<&Setup>, member: &str, executed: Option<&GtidSet>) {
+        let missing = if let Some(executed) = executed {
+            setup.purged.subtract(executed)
+        } else if let Some(primary) = primary {
+            setup.purged.subtract(&primary.purged)
+        } else {
+            setup.purged.clone()
+        };
+        if missing.is_empty() {
+            return;
+        }
+
+        let needs = if executed.is_some() {
+            "needs"
+        } else {
+            "is absent and may need"
+        };
+        self.add(
+            format!(
+                "{member} {needs} binary logs that {name} has purged ({})",
+                missing.first_intervals(3)
+            ),
+            "let that member catch up first, or run 'mysql-ha-agent rejoin --clone' on it after the promotion",
+        );
+    }
+
+    /// Adds one warning about all `candidates` whose settings differ from the primary's. Candidates with the same
+    /// differences share a sentence.
+    fn different_settings(&mut self, primary: &Setup, candidates: &[(&str, &Setup)], accepted: &[String]) {
+        let mut names_by_text: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+        for (name, setup) in candidates {
+            if let Some(text) = differences::describe(primary, setup, accepted) {
+                names_by_text.entry(text).or_default().push(name);
+            }
+        }
+        if names_by_text.is_empty() {
+            return;
+        }
+
+        let sentences: Vec<String> = names_by_text
+            .iter()
+            .map(|(text, names)| format!("after promoting {}: {text}", names.join(" or ")))
+            .collect();
+        self.add(
+            sentences.join(". Also, "),
+            "configure all members alike, or list these names in failover.accepted_differences",
+        );
+    }
+
+    /// Warns about what would stop working if `name` were promoted. `primary` is `None` if the primary is lost or does
+    /// not answer.
     fn candidate(&mut self, name: &str, setup: &Setup, primary: Option<&Setup>, needs_tls: bool) {
-        let events_run = primary.map_or(setup.has_events, |primary| {
-            primary.has_events && primary.event_scheduler
-        });
+        let events_run = match primary {
+            Some(primary) => primary.has_events && primary.event_scheduler,
+            None => setup.has_events,
+        };
         if events_run && !setup.event_scheduler {
             self.add(
                 format!("event_scheduler is off on {name}: scheduled events do not run while it is the primary"),
                 "run SET PERSIST event_scheduler=ON on that server; replicated events stay disabled until promotion",
             );
         }
+
         if needs_tls && !setup.offers_tls {
             self.add(
                 format!("{name} does not accept TLS: replicas that use TLS cannot replicate from it"),
                 "set ssl_cert, ssl_key and tls_version on that server, then run ALTER INSTANCE RELOAD TLS",
             );
         }
+
         if !setup.channel_filters.is_empty() {
             self.add(
                 format!(
@@ -205,8 +283,10 @@ impl Warnings {
                 "set them as global replicate-* options in my.cnf on all members",
             );
         }
-        if let (Some(account), Some(accounts)) = (&setup.applier_account, primary.and_then(|it| it.accounts.as_ref()))
-            && !accounts.contains(account)
+
+        if let Some(account) = &setup.applier_account
+            && let Some(primary_accounts) = primary.and_then(|primary| primary.accounts.as_ref())
+            && !primary_accounts.contains(account)
         {
             self.add(
                 format!("the primary lacks {name}'s PRIVILEGE_CHECKS_USER {account} and needs it to become a replica"),

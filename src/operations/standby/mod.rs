@@ -12,6 +12,7 @@ use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::Topology;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
+/// Returns whether any agent reports that its server is writable.
 fn has_writer(snapshot: &ClusterSnapshot) -> bool {
     snapshot
         .agents
@@ -19,52 +20,66 @@ fn has_writer(snapshot: &ClusterSnapshot) -> bool {
         .any(|agent| agent.record.server.as_ref().is_some_and(|server| server.writable))
 }
 
-/// Changes the link of an active cluster. `edit` is told whether a server is writable, and may refuse.
-async fn edit_link(config: &Config, edit: fn(&mut Link, bool) -> Option<Message>) -> Result<(), SubcommandError> {
-    let tree = session::open(config).await?;
-    let change = |topology: &Topology| match topology.link.clone() {
-        Some(Link {
-            standby: true, remote, ..
-        }) => Err(Message::new(format!("this cluster is the standby of {remote}"))
-            .with_hint("to make it writable, run 'mysql-ha-agent standby switchover' or 'standby promote'")),
-        Some(mut link) if link.remote != Remote::Removed => match edit(&mut link, has_writer(&tree.now())) {
-            Some(why) => Err(why),
-            None => Ok(Topology {
-                link: Some(link),
-                ..topology.clone()
-            }),
-        },
-        _ => Err("this cluster has no standby".into()),
-    };
-    update_topology(&tree, change).await.map(drop)
-}
-
 /// Lets a cluster enable writes without an answer from its standby.
 pub(crate) async fn override_standby(config: &Config) -> Result<String, SubcommandError> {
-    let edit = |link: &mut Link, is_writable: bool| {
+    edit_link(config, |link, snapshot| {
+        if has_writer(snapshot) {
+            return Err(Message::new("this cluster is writable already"));
+        }
         link.overridden = true;
-        is_writable.then(|| Message::new("this cluster is writable already"))
-    };
-    edit_link(config, edit).await?;
-    Ok(
-        "this cluster enables writes without asking its standby, once; if that was promoted, both accept writes until \
-        they reach each other\n"
-            .to_owned(),
-    )
+        Ok(())
+    })
+    .await?;
+
+    let text = "this cluster enables writes without asking its standby, once; if that was promoted, both accept writes \
+        until they reach each other\n";
+    Ok(text.to_owned())
 }
 
-/// Makes the active cluster forget its standby, or the outside server that it has replaced.
+/// Makes the active cluster forget its standby, or the external source that it has replaced.
 pub(crate) async fn remove(config: &Config) -> Result<String, SubcommandError> {
-    let edit = |link: &mut Link, is_writable: bool| {
+    edit_link(config, |link, snapshot| {
+        if !has_writer(snapshot) {
+            let why = Message::new("this cluster has no writable primary, and may have been replaced");
+            return Err(why.with_hint("see 'status'"));
+        }
         link.remote = Remote::Removed;
-        (!is_writable).then(|| {
-            Message::new("this cluster has no writable primary, and may have been replaced").with_hint("see 'status'")
+        Ok(())
+    })
+    .await?;
+
+    let text = "this cluster watches no other site now; a standby that still runs keeps replicating, and its promotion \
+        would not fence this cluster\n";
+    Ok(text.to_owned())
+}
+
+/// Applies `edit` to the link of an active cluster, and stores the result. An error from `edit` is a refusal.
+async fn edit_link(
+    config: &Config,
+    edit: fn(&mut Link, &ClusterSnapshot) -> Result<(), Message>,
+) -> Result<(), SubcommandError> {
+    let tree = session::open(config).await?;
+
+    let change = |topology: &Topology| {
+        let mut link = active_link(topology)?.clone();
+        edit(&mut link, &tree.now())?;
+        Ok(Topology {
+            link: Some(link),
+            ..topology.clone()
         })
     };
-    edit_link(config, edit).await?;
-    Ok(
-        "this cluster watches no other site now; a standby that still runs keeps replicating, and its promotion would \
-        not fence this cluster\n"
-            .to_owned(),
-    )
+    update_topology(&tree, change).await?;
+    Ok(())
+}
+
+/// Returns the cluster's link to another site. Fails if it has none, or is the standby side.
+fn active_link(topology: &Topology) -> Result<&Link, Message> {
+    match &topology.link {
+        Some(link) if link.standby => {
+            let hint = "to make it writable, run 'mysql-ha-agent standby switchover' or 'standby promote'";
+            Err(Message::new(format!("this cluster is the standby of {}", link.remote)).with_hint(hint))
+        }
+        Some(link) if link.remote != Remote::Removed => Ok(link),
+        _ => Err("this cluster has no standby".into()),
+    }
 }

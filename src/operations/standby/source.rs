@@ -20,7 +20,7 @@ pub(super) async fn read(config: &Config, address: &str) -> Result<RemoteView, M
     peer::outside_source(&mut connection, clock::now()).await
 }
 
-/// The hints of these errors are about the local server.
+/// Returns the text of an error from the source. Its hints are left out, because they are about the local server.
 pub(super) fn without_hint(error: MysqlError) -> String {
     error.message().text().to_owned()
 }
@@ -39,64 +39,77 @@ pub(super) async fn check_logins(
             Ok(()) => {}
             Err(error) if error.is_denied() || matches!(error, MysqlError::AccessDenied { .. }) => denied.push(*member),
             Err(error) => {
-                let why = error
+                let mut why = error
                     .message()
                     .context(format!("cannot replicate from {remote} with TLS"));
-                if remote.is_cluster() {
-                    return Err(why);
+                if !remote.is_cluster() {
+                    why = why.with_hint("if the source is a cluster, add --zookeeper");
                 }
-                return Err(why.with_hint("if the source is a cluster, add --zookeeper"));
+                return Err(why);
             }
         }
     }
-    if denied.is_empty() {
-        return Ok(());
+
+    if !denied.is_empty() {
+        return Err(describe_denied_logins(remote, &denied));
     }
-    let list = |of: &dyn Fn(&AgentRecord) -> String, by| denied.iter().map(|it| of(it)).collect::<Vec<_>>().join(by);
-    let create = |AgentRecord {
-                      replication_user: user, ..
-                  }: &AgentRecord| {
-        let create = provision::replication_account(user, "")
-            .join(";\n  ")
-            .replace("''", "<PASSWORD>");
-        // `verify` reads the source with this account.
-        format!(
-            "\n  {create};\n  GRANT {} ON *.* TO {};",
-            PRIVILEGES.join(", "),
-            literal(user)
-        )
-    };
-    let users = list(&|it| it.replication_user.clone(), ", ");
+    Ok(())
+}
+
+/// Lists the accounts that the source has rejected, with hints on how to create them there.
+fn describe_denied_logins(remote: &Remote, denied: &[&AgentRecord]) -> Message {
+    let users: Vec<&str> = denied.iter().map(|member| member.replication_user.as_str()).collect();
     let why = Message::new(format!(
-        "{remote} denies replication to {users}: the account is missing or has another password"
+        "{remote} denies replication to {}: the account is missing or has another password",
+        users.join(", ")
     ));
+
     if !remote.is_cluster() {
-        let statements = list(&create, "");
-        return Err(why.with_hint(format!(
+        let statements: String = users.into_iter().map(create_account_statements).collect();
+        return why.with_hint(format!(
             "run there, with the quoted mysql.replication.password of agent.yaml:{statements}"
-        )));
+        ));
     }
 
-    let replicas = list(
-        &|it| format!("{}={}", it.name, it.address.rsplit_once(':').unwrap_or_default().0),
-        ",",
-    );
-    Err(why
-        .with_hint(format!(
-            "run 'mysql-ha-agent init --replicas {replicas}' on its primary"
-        ))
-        .with_hint("both clusters need the same passwords, which 'init --share' gives them"))
+    let mut replicas = Vec::new();
+    for member in denied {
+        let (host, _port) = member.address.rsplit_once(':').unwrap_or_default();
+        replicas.push(format!("{}={host}", member.name));
+    }
+    let replicas = replicas.join(",");
+
+    why.with_hint(format!(
+        "run 'mysql-ha-agent init --replicas {replicas}' on its primary"
+    ))
+    .with_hint("both clusters need the same passwords, which 'init --share' gives them")
+}
+
+/// Returns the SQL that creates a replication account, as indented lines with a placeholder for the password.
+fn create_account_statements(user: &str) -> String {
+    let create = provision::replication_account(user, "")
+        .join(";\n  ")
+        .replace("''", "<PASSWORD>");
+
+    // `verify` reads the source with this account.
+    format!(
+        "\n  {create};\n  GRANT {} ON *.* TO {};",
+        PRIVILEGES.join(", "),
+        literal(user)
+    )
 }
 
 /// Proves that a server with this `version` can clone `address`, and that its agent can log in afterwards.
 pub(super) async fn check_clonable(config: &Config, address: &str, version: &str) -> Result<(), Message> {
     const DUMP: &str = "set this cluster up from a dump (docs/guides/standby.md), and add --keep-data";
+
     let mut donor = LazyConnection::new(own_target(config).at(address)?.encrypted());
-    let hint = format!("create {} there as grants.sql does, or {DUMP}", config.mysql.user);
-    let failed = |error| Message::new(format!("cannot clone the source: {}", without_hint(error))).with_hint(hint);
-    let theirs = standby::version(&mut donor).await.map_err(failed)?;
-    match series(&theirs) == series(version) {
-        true => Ok(()),
-        false => Err(Message::new(format!("MySQL {version} cannot clone {theirs}")).with_hint(DUMP)),
+    let donor_version = standby::version(&mut donor).await.map_err(|error| {
+        let hint = format!("create {} there as grants.sql does, or {DUMP}", config.mysql.user);
+        Message::new(format!("cannot clone the source: {}", without_hint(error))).with_hint(hint)
+    })?;
+
+    if series(&donor_version) != series(version) {
+        return Err(Message::new(format!("MySQL {version} cannot clone {donor_version}")).with_hint(DUMP));
     }
+    Ok(())
 }

@@ -17,12 +17,15 @@ Examples:
   mysql-ha-agent restore --from backup.sql --before 14:05
   mysql-ha-agent restore --rejoin";
 
+// The headings of the help.
 const FIND: &str = "1. Find the mistake";
 const LOAD: &str = "2. Restore this replica";
 const CHOOSE: &str = "3. Choose";
 
+/// The options that load a backup.
 const LOADING: [&str; 3] = ["from", "before", "backup_only"];
-/// clap does not enforce `requires` for an option that conflicts with a given one.
+/// The options that conflict with `--find`. `--since` and `--until` list them too, because clap does not enforce
+/// `requires` for an option that conflicts with a given one.
 const NOT_FINDING: [&str; 6] = [
     "from",
     "before",
@@ -35,7 +38,8 @@ const NOT_FINDING: [&str; 6] = [
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct RestoreArgs {
     /// List the transactions that touched this table; change nothing
-    #[arg(long, value_name = "SCHEMA.TABLE", value_parser = table, conflicts_with_all = NOT_FINDING, help_heading = FIND)]
+    #[arg(long, value_name = "SCHEMA.TABLE", value_parser = table, conflicts_with_all = NOT_FINDING)]
+    #[arg(help_heading = FIND)]
     find: Option<TableName>,
 
     /// Start of the span, in this host's time zone [default: an hour before its end]
@@ -101,7 +105,7 @@ pub struct RestoreArgs {
 
 impl RestoreArgs {
     /// Returns the options of `--find`, if it is given.
-    pub(super) fn search(&self) -> Option<find::Options> {
+    pub(crate) fn search(&self) -> Option<find::Options> {
         Some(find::Options {
             table: self.find.clone()?,
             since: self.since,
@@ -110,7 +114,7 @@ impl RestoreArgs {
         })
     }
 
-    pub(super) fn options(&self) -> Options {
+    pub(crate) fn options(&self) -> Options {
         Options {
             step: self.step(),
             allow_degraded: self.allow_degraded,
@@ -121,6 +125,7 @@ impl RestoreArgs {
         }
     }
 
+    /// Returns the step of the restore that the options select.
     fn step(&self) -> Step {
         if self.rejoin {
             return Step::Rejoin { clone: self.clone };
@@ -141,6 +146,7 @@ impl RestoreArgs {
     }
 }
 
+/// Parses `SCHEMA.TABLE`. Either part may be in backticks.
 fn table(text: &str) -> Result<TableName, SubcommandError> {
     match text.split_once('.') {
         Some((schema, table)) if !schema.is_empty() && !table.is_empty() => Ok(TableName {

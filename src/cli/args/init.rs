@@ -1,0 +1,119 @@
+//! The arguments of `init`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use super::values::assignment;
+use crate::init;
+
+pub(super) const EXAMPLES: &str = "\
+Examples:
+  mysql-ha-agent init --cluster orders --zookeeper zk1,zk2,zk3 --replicas db2,db3 --tls
+  mysql-ha-agent init --join agent.secrets";
+
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+pub struct InitArgs {
+    /// Name of the new cluster
+    #[arg(long, value_name = "NAME", help_heading = "First host")]
+    pub cluster: Option<String>,
+
+    /// ZooKeeper servers, separated by commas; the default port is 2181
+    #[arg(long, value_name = "HOSTS", value_delimiter = ',', help_heading = "First host")]
+    pub zookeeper: Vec<String>,
+
+    /// Host names of the other members, separated by commas; each gets a replication account
+    ///
+    /// They must resolve. For a member whose name is not a host name, give NAME=ADDRESS.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', help_heading = "First host")]
+    pub replicas: Vec<String>,
+
+    /// Create a CA, and replace each mysqld's auto-generated TLS certificate
+    ///
+    /// Members then verify each other. Clients that verify the old certificate need the new CA.
+    #[arg(long, help_heading = "First host")]
+    pub tls: bool,
+
+    /// Take the passwords and the CA from another cluster's secrets file, to become its standby
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["tls", "join"], requires = "zookeeper")]
+    #[arg(help_heading = "First host")]
+    pub share: Option<PathBuf>,
+
+    /// Start a new cluster from a server without replicas; briefly interrupts its writes
+    ///
+    /// On a backup of another cluster, this replaces that cluster's accounts, channel, heartbeats, settings and state,
+    /// and disables the scheduled events.
+    #[arg(long, help_heading = "First host")]
+    pub bootstrap: bool,
+
+    /// With --bootstrap: this server is a restored backup, even if it has nothing of another cluster
+    #[arg(long, requires = "bootstrap", conflicts_with_all = ["clone", "share"])]
+    pub restore: bool,
+
+    /// Join a cluster, with a copy of its current secrets file
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["cluster", "zookeeper", "tls", "bootstrap"])]
+    #[arg(help_heading = "Other hosts")]
+    pub join: Option<PathBuf>,
+
+    /// If this server does not replicate yet, REPLACE ALL ITS DATA with a clone and restart mysqld
+    #[arg(long, conflicts_with = "bootstrap", help_heading = "Other hosts")]
+    pub clone: bool,
+
+    /// Clone even if that erases the only copy of some rows, or leaves rows out
+    #[arg(long, requires = "clone", help_heading = "Other hosts")]
+    pub allow_data_loss: bool,
+
+    /// Member to clone from [default: the primary]
+    #[arg(long, value_name = "NAME", requires = "clone", help_heading = "Other hosts")]
+    pub from: Option<String>,
+
+    /// Set a key in the new agent.yaml, such as zone=a or mysql.advertise=10.0.0.1:3306; repeatable
+    #[arg(long, value_name = "KEY=VALUE", value_parser = assignment)]
+    pub set: Vec<(String, String)>,
+
+    /// Option file with a MySQL administrator's login [default: ~/.my.cnf, or root without a password]
+    #[arg(long, value_name = "PATH")]
+    pub defaults_file: Option<PathBuf>,
+
+    /// Show the plan; change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+impl InitArgs {
+    pub(crate) fn options(&self) -> init::Options {
+        let Self {
+            cluster,
+            zookeeper,
+            replicas,
+            tls,
+            share,
+            bootstrap,
+            restore,
+            join,
+            clone,
+            allow_data_loss,
+            from,
+            set,
+            defaults_file,
+            dry_run,
+        } = self.clone();
+
+        init::Options {
+            cluster,
+            zookeeper,
+            replicas,
+            tls,
+            share,
+            bootstrap,
+            restore,
+            join,
+            clone,
+            allow_data_loss,
+            from,
+            set,
+            defaults_file,
+            dry_run,
+        }
+    }
+}
