@@ -9,6 +9,7 @@ use crate::store;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
+/// Checks that the agent is running. Without a `snapshot` from ZooKeeper, the rule can fail but not pass.
 pub(super) fn agent(config: &Config, report: &mut Report, snapshot: Option<&ClusterSnapshot>) {
     match problem(config, snapshot) {
         Some(problem) => report.found("agent", Verdict::Fail, problem),
@@ -17,29 +18,58 @@ pub(super) fn agent(config: &Config, report: &mut Report, snapshot: Option<&Clus
     }
 }
 
-/// Returns why the agent does not count as running. Neither source is enough alone: the record in
-/// ZooKeeper outlives a killed agent, and the process of a hung one still exists.
+/// Returns why the agent does not count as running, or `None` if nothing suggests that.
+///
+/// Looks at both its process and its record in ZooKeeper. The record outlives a killed agent, and the process of a hung
+/// one still exists.
 pub(crate) fn problem(config: &Config, snapshot: Option<&ClusterSnapshot>) -> Option<Message> {
-    let is_registered = |snapshot: &ClusterSnapshot| {
-        let agent = snapshot.agents.get(&config.name);
-        agent.is_some_and(|agent| clock::boot_id().is_ok_and(|id| id == agent.record.boot_id))
-    };
-    let problem = match (has_process(config), snapshot.map(is_registered)) {
-        (Some(true), Some(false)) => "the agent has a process, but is not registered in ZooKeeper",
-        (Some(false), _) | (None, Some(false)) => "the agent is not running",
-        _ => return None,
+    let process = find_process(config);
+    let is_unregistered = snapshot.is_some_and(|snapshot| !is_registered(config, snapshot));
+
+    let problem = if process == Process::Running && is_unregistered {
+        "the agent has a process, but is not registered in ZooKeeper"
+    } else if process == Process::Gone || is_unregistered {
+        "the agent is not running"
+    } else {
+        return None;
     };
     Some(Message::new(problem).with_hint("read journalctl -u 'mysql-ha-agent*', then start or restart the agent"))
 }
 
-/// Returns `None` if the agent has never run, or this user cannot read `state_dir`. Does not try that directory's
-/// lock, which would make a starting agent exit.
-fn has_process(config: &Config) -> Option<bool> {
-    let pid = store::lock_holder(&config.state_dir)?;
-    let line = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    // An agent cannot record its pid on a read-only disk.
+/// Returns whether ZooKeeper has a record of this agent from the host's current boot.
+fn is_registered(config: &Config, snapshot: &ClusterSnapshot) -> bool {
+    let Some(agent) = snapshot.agents.get(&config.name) else {
+        return false;
+    };
+    clock::boot_id().is_ok_and(|boot_id| boot_id == agent.record.boot_id)
+}
+
+/// What is known about the agent's process.
+#[derive(PartialEq, Eq)]
+enum Process {
+    Running,
+    Gone,
+    /// The agent has never run, or this user cannot read `state_dir`.
+    Unknown,
+}
+
+/// Looks for the agent's process. Does not try to lock `state_dir`, which would make a starting agent exit.
+fn find_process(config: &Config) -> Process {
+    let Some(pid) = store::lock_holder(&config.state_dir) else {
+        return Process::Unknown;
+    };
+
+    let command_line = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    if command_line.split('\0').any(|argument| argument == "run") {
+        return Process::Running;
+    }
+
+    // An agent cannot record its pid on a read-only disk, but it still holds the lease file.
     let lease_file = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
-    Some(line.split('\0').any(|argument| argument == "run") || presence::holder(&lease_file).is_some())
+    match presence::holder(&lease_file) {
+        Some(_) => Process::Running,
+        None => Process::Gone,
+    }
 }
 
 #[cfg(test)]

@@ -20,30 +20,33 @@ pub(super) async fn clock(config: &Config, report: &mut Report, snapshot: &Clust
     let is_peer = |server: &ServerRecord| server.healthy && server.server_uuid != facts.server_uuid;
     let agents = snapshot.agents.values().map(|node| &node.record);
     let peers = agents.filter(|agent| agent.server.as_ref().is_some_and(is_peer));
-    let requests = peers.map(|peer| async move { Some((peer.name.clone(), compare(config, &peer.address).await?)) });
+
+    let requests = peers.map(|peer| async move {
+        let offset = measure_offset(config, &peer.address).await?;
+        Some((peer.name.clone(), offset))
+    });
     let offsets: Vec<(String, i64)> = join_all(requests).await.into_iter().flatten().collect();
     report_skew(report, &offsets);
 }
 
 /// Returns how many microseconds the server at `address` is ahead (negative if behind), or `None` if a query fails.
-async fn compare(config: &Config, address: &str) -> Option<i64> {
+async fn measure_offset(config: &Config, address: &str) -> Option<i64> {
     // Connect first. A slow login between the readings would hide the skew.
     let mut local = Connection::open(&own_target(config), QUERY_TIMEOUT).await.ok()?;
-    let mut other = Connection::open(&own_target(config).at(address).ok()?, QUERY_TIMEOUT)
-        .await
-        .ok()?;
-    let (before, remote, after) = (
-        read_clock(&mut local).await?,
-        read_clock(&mut other).await?,
-        read_clock(&mut local).await?,
-    );
+    let other_target = own_target(config).at(address).ok()?;
+    let mut other = Connection::open(&other_target, QUERY_TIMEOUT).await.ok()?;
+
+    let before = read_clock(&mut local).await?;
+    let remote = read_clock(&mut other).await?;
+    let after = read_clock(&mut local).await?;
     Some(offset(before, remote, after))
 }
 
-/// A server's clock: UTC, in microseconds.
+/// Returns a server's time in microseconds since the Unix epoch, or `None` if the query fails.
 async fn read_clock(connection: &mut Connection) -> Option<i64> {
     let sql = "SELECT TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) AS clock";
-    i64::try_from(connection.row(sql, QUERY_TIMEOUT).await.ok()?.number("clock")?).ok()
+    let row = connection.row(sql, QUERY_TIMEOUT).await.ok()?;
+    i64::try_from(row.number("clock")?).ok()
 }
 
 /// Returns how far `remote` lies outside the local readings taken `before` and `after` it.
@@ -52,31 +55,27 @@ fn offset(before: i64, remote: i64, after: i64) -> i64 {
     remote - remote.clamp(before, after.max(before))
 }
 
-/// `offsets` holds each other server's name and offset in microseconds.
+/// Warns about clocks that differ from ours. `offsets` holds each other server's name and offset in microseconds.
 fn report_skew(report: &mut Report, offsets: &[(String, i64)]) {
     if offsets.is_empty() {
         return;
     }
+
     let mut skewed = Vec::new();
     for (name, ahead) in offsets {
         let skew = Duration::from_micros(ahead.unsigned_abs());
         if skew >= MAX_SKEW {
-            skewed.push(format!(
-                "{name} is {:.1} s {}",
-                skew.as_secs_f64(),
-                if *ahead < 0 { "behind" } else { "ahead" }
-            ));
+            let direction = if *ahead < 0 { "behind" } else { "ahead" };
+            skewed.push(format!("{name} is {:.1} s {direction}", skew.as_secs_f64()));
         }
     }
-    let hint = "run chrony or systemd-timesyncd on all hosts, and verify with 'timedatectl'";
-    match skewed.join(", ").as_str() {
-        "" => report.pass("clock", format!("the clocks of {} servers agree", offsets.len() + 1)),
-        skewed => report.warn(
-            "clock",
-            format!("clock skew makes replication lag inaccurate: {skewed}"),
-            hint,
-        ),
+    if skewed.is_empty() {
+        return report.pass("clock", format!("the clocks of {} servers agree", offsets.len() + 1));
     }
+
+    let message = format!("clock skew makes replication lag inaccurate: {}", skewed.join(", "));
+    let hint = "run chrony or systemd-timesyncd on all hosts, and verify with 'timedatectl'";
+    report.warn("clock", message, hint);
 }
 
 #[cfg(test)]

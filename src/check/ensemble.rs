@@ -34,13 +34,16 @@ fn ephemeral_nodes(snapshot: &ClusterSnapshot) -> String {
     format!("primary {master}, agents {}{locks}", agents.join(" "))
 }
 
+/// Checks that the ACLs let the agent write the cluster's znodes. Reports nothing if that cannot be determined.
 pub(super) async fn write_access(tree: &session::Tree, report: &mut Report) {
     const RULE: &str = "zookeeper-rights";
     const HINT: &str = "use the same zookeeper.auth.user and password as the other agents";
+
     // Without nodes there are no ACLs to test.
     if matches!(tree.now().topology, Node::Absent) {
         return;
     }
+
     match tree.denies_writes().await {
         Some(false) => report.pass(RULE, "the agent can write the cluster's znodes"),
         Some(true) => report.fail(RULE, "the agent cannot write the cluster's znodes", HINT),
@@ -50,10 +53,10 @@ pub(super) async fn write_access(tree: &session::Tree, report: &mut Report) {
 
 /// Queries each ZooKeeper member separately. A lone member is skipped, since it was already reached.
 pub(super) async fn members(config: &Config, report: &mut Report) {
-    let count = config.zookeeper.hosts.len();
-    if count < 2 {
+    if config.zookeeper.hosts.len() < 2 {
         return;
     }
+
     let mut results = read_members(config).await;
     for _ in 1..MAX_COMPARISONS {
         if disagreements(&results).is_none() {
@@ -62,33 +65,36 @@ pub(super) async fn members(config: &Config, report: &mut Report) {
         tokio::time::sleep(RECHECK_DELAY).await;
         results = read_members(config).await;
     }
+
+    report_reachability(report, &results);
+    match disagreements(&results) {
+        None => report.pass("zookeeper-agrees", "all reachable ZooKeeper members are consistent"),
+        Some(message) => report.fail("zookeeper-agrees", message, INCONSISTENT_HINT),
+    }
+
+    tick_time(config, report).await;
+}
+
+/// Warns about the members for which [`read_members`] has no result.
+fn report_reachability(report: &mut Report, results: &[(String, Option<String>)]) {
+    const RULE: &str = "zookeeper-members";
+
+    let count = results.len();
     let unreachable: Vec<&str> = results
         .iter()
         .filter(|(_, nodes)| nodes.is_none())
         .map(|(member, _)| member.as_str())
         .collect();
     if unreachable.is_empty() {
-        report.pass(
-            "zookeeper-members",
-            format!("all {count} ZooKeeper members are reachable"),
-        );
-    } else {
-        let message = format!(
-            "{} of {count} ZooKeeper members unreachable: {}",
-            unreachable.len(),
-            unreachable.join(", ")
-        );
-        report.warn(
-            "zookeeper-members",
-            message,
-            "restore these members before ZooKeeper loses its quorum",
-        );
+        return report.pass(RULE, format!("all {count} ZooKeeper members are reachable"));
     }
-    match disagreements(&results) {
-        None => report.pass("zookeeper-agrees", "all reachable ZooKeeper members are consistent"),
-        Some(message) => report.fail("zookeeper-agrees", message, INCONSISTENT_HINT),
-    }
-    tick_time(config, report).await;
+
+    let message = format!(
+        "{} of {count} ZooKeeper members unreachable: {}",
+        unreachable.len(),
+        unreachable.join(", ")
+    );
+    report.warn(RULE, message, "restore these members before ZooKeeper loses its quorum");
 }
 
 /// Estimates `tickTime` from the shortest session that ZooKeeper grants, which is two ticks by default. Clients cannot
@@ -96,12 +102,15 @@ pub(super) async fn members(config: &Config, report: &mut Report) {
 async fn tick_time(config: &Config, report: &mut Report) {
     const RULE: &str = "zookeeper-tick";
     const HINT: &str = "use the timing of packaging/zoo.cfg on all ZooKeeper servers, without minSessionTimeout";
+
     let mut short = config.clone();
     short.zookeeper.session_timeout = SHORT_SESSION;
-    let handle = coordination::connect(&short, false);
+    let keep_session = false;
+    let handle = coordination::connect(&short, keep_session);
     let Ok(live) = handle.connected(session::connect_timeout(config)).await else {
         return;
     };
+
     if live.granted <= SHORT_SESSION {
         return report.pass(
             RULE,
@@ -130,27 +139,31 @@ async fn read_members(config: &Config) -> Vec<(String, Option<String>)> {
     join_all(requests).await
 }
 
-/// Describes the members that disagree with the majority, or all members if there is no majority.
+/// Describes the reachable members that disagree with the majority, or all of them if there is no majority. Returns
+/// `None` if they all agree.
 fn disagreements(results: &[(String, Option<String>)]) -> Option<String> {
-    let reachable: Vec<(&str, &String)> = results
-        .iter()
-        .filter_map(|(member, nodes)| Some((member.as_str(), nodes.as_ref()?)))
-        .collect();
-    let count_equal = |nodes: &String| reachable.iter().filter(|(_, other)| *other == nodes).count();
-    let (_, majority) = reachable.iter().max_by_key(|(_, nodes)| count_equal(nodes))?;
-    if count_equal(majority) == reachable.len() {
+    let answers: Vec<&String> = results.iter().filter_map(|(_, nodes)| nodes.as_ref()).collect();
+    let votes_for = |nodes: &String| answers.iter().filter(|answer| **answer == nodes).count();
+
+    let most_common = *answers.iter().max_by_key(|nodes| votes_for(nodes))?;
+    let votes = votes_for(most_common);
+    if votes == answers.len() {
         return None;
     }
-    let describe = |(member, nodes): &(&str, &String)| format!("{member} reports {nodes}");
-    if count_equal(majority) * 2 <= reachable.len() {
-        return Some(reachable.iter().map(describe).collect::<Vec<_>>().join("; "));
+
+    let has_majority = votes * 2 > answers.len();
+    let mut clauses = Vec::new();
+    for (member, nodes) in results {
+        let Some(nodes) = nodes else { continue };
+        let is_in_majority = has_majority && nodes == most_common;
+        if !is_in_majority {
+            clauses.push(format!("{member} reports {nodes}"));
+        }
     }
-    let others: Vec<String> = reachable
-        .iter()
-        .filter(|(_, nodes)| nodes != majority)
-        .map(describe)
-        .collect();
-    Some(format!("{}; the majority reports {majority}", others.join("; ")))
+    if has_majority {
+        clauses.push(format!("the majority reports {most_common}"));
+    }
+    Some(clauses.join("; "))
 }
 
 #[cfg(test)]

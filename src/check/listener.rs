@@ -21,6 +21,7 @@ pub(super) async fn http(config: &Config, report: &mut Report) {
     const RULE: &str = "http";
     const IN_USE_HINT: &str = "stop the other program, or change the port in http.listen and reload the agent";
     const BIND_HINT: &str = "set http.listen to a local address and a free port of 1024 or higher";
+
     let Some(address) = &config.http.listen else {
         return report.pass(RULE, "http.listen is off: health checks and metrics are disabled");
     };
@@ -29,34 +30,61 @@ pub(super) async fn http(config: &Config, report: &mut Report) {
     } else {
         ""
     };
-    let own = server_header(&config.cluster, &config.name);
+    let own_header = server_header(&config.cluster, &config.name);
+
     // Linux connects a wildcard address to loopback.
-    match timeout(RESPONSE_TIMEOUT, fetch_server_header(&address.to_string())).await {
-        Ok(Ok(Some(server))) if agent_identity(&server) == agent_identity(&own) => {
+    match probe(&address.to_string()).await {
+        Listener::Http { server } if agent_identity(&server) == agent_identity(&own_header) => {
             report.pass(RULE, format!("the agent is listening on {address}{suffix}"));
         }
-        Ok(Ok(Some(other))) => report.warn(RULE, format!("{address} is in use by `{other}`"), IN_USE_HINT),
-        Ok(Ok(None)) | Err(_) => report.warn(RULE, format!("{address} is in use by another program"), IN_USE_HINT),
-        Ok(Err(_)) => match TcpListener::bind(address.to_string()).await {
+        Listener::Http { server } => report.warn(RULE, format!("{address} is in use by `{server}`"), IN_USE_HINT),
+        Listener::Unidentified => report.warn(RULE, format!("{address} is in use by another program"), IN_USE_HINT),
+        Listener::Absent => match TcpListener::bind(address.to_string()).await {
             Ok(_) => report.pass(RULE, format!("{address} is available for the agent{suffix}")),
             Err(error) => report.warn(RULE, format!("cannot listen on {address}: {error}"), BIND_HINT),
         },
     }
 }
 
-/// Extracts `(cluster/name)` and ignores the version. After an upgrade the old agent may still run, and the hint must
-/// not advise stopping it.
-fn agent_identity(server: &str) -> Option<&str> {
-    Some(server.strip_prefix("mysql-ha-agent/")?.split_once(' ')?.1)
+/// What listens at an address.
+enum Listener {
+    /// A program that sends this HTTP `Server` header.
+    Http { server: String },
+    /// A program that sends no such header, or does not answer in time.
+    Unidentified,
+    /// The connection has failed.
+    Absent,
+}
+
+/// Sends an HTTP request to `address` to find out what listens there.
+async fn probe(address: &str) -> Listener {
+    let Ok(header) = timeout(RESPONSE_TIMEOUT, fetch_server_header(address)).await else {
+        return Listener::Unidentified;
+    };
+
+    match header {
+        Ok(Some(server)) => Listener::Http { server },
+        Ok(None) => Listener::Unidentified,
+        Err(_) => Listener::Absent,
+    }
+}
+
+/// Returns the `(cluster/name)` in an agent's `Server` header, or `None` for another program's.
+///
+/// The version is ignored. After an upgrade the old agent may still run, and the hint must not advise stopping it.
+fn agent_identity(header: &str) -> Option<&str> {
+    let (_version, identity) = header.strip_prefix("mysql-ha-agent/")?.split_once(' ')?;
+    Some(identity)
 }
 
 fn is_loopback(address: &HostPort) -> bool {
     address.host == "localhost" || address.host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
 }
 
-/// Returns the listener's HTTP `Server` header, if it sends one.
+/// Returns the listener's HTTP `Server` header, if it sends one. Fails only if it cannot connect.
 async fn fetch_server_header(address: &str) -> std::io::Result<Option<String>> {
     let mut stream = TcpStream::connect(address).await?;
+
     let mut response = Vec::new();
     let exchange = async {
         stream.write_all(b"GET /liveness HTTP/1.0\r\n\r\n").await?;
@@ -64,11 +92,10 @@ async fn fetch_server_header(address: &str) -> std::io::Result<Option<String>> {
     };
     // The connection alone proves that the port is in use.
     let _ = exchange.await;
+
     let text = String::from_utf8_lossy(&response);
-    Ok(text
-        .lines()
-        .find_map(|line| line.strip_prefix("Server: "))
-        .map(|name| name.trim_end().to_owned()))
+    let header = text.lines().find_map(|line| line.strip_prefix("Server: "));
+    Ok(header.map(|header| header.trim_end().to_owned()))
 }
 
 #[cfg(test)]

@@ -13,75 +13,78 @@ use mysql_ha_core::findings::{self, UNIQUE_NAME};
 use mysql_ha_core::model::facts::{IoThread, ServerFacts};
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::node_config::NodeConfig;
-use mysql_ha_core::model::records::{AgentRecord, DurabilityMode, Mode};
+use mysql_ha_core::model::records::{AgentRecord, DurabilityMode, Mode, ServerRecord};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::readiness::{self, Readiness};
 use mysql_ha_core::report::status;
 
-/// Compares `state_dir` as well as the boot id, because containers on one host share the boot id.
+/// Returns whether `agent` runs on this host. Compares `state_dir` (`home`) as well as the boot id, because containers
+/// on one host share the boot id.
 fn is_local_agent(node: &NodeConfig, agent: &AgentRecord) -> bool {
     agent.boot_id == node.boot_id && agent.home == node.home
 }
 
-/// Checks that `name` belongs to this server. This catches a configuration copied from another host.
+/// Returns the records of all registered agents.
+fn agents(snapshot: &ClusterSnapshot) -> impl Iterator<Item = &AgentRecord> + Clone {
+    snapshot.agents.values().map(|agent| &agent.record)
+}
+
+/// Returns whether `agent` reports that its server has this UUID.
+fn manages_server(agent: &AgentRecord, server_uuid: &str) -> bool {
+    agent
+        .server
+        .as_ref()
+        .is_some_and(|server| server.server_uuid == server_uuid)
+}
+
+/// Checks that the configured `name` belongs to this server. This catches a configuration copied from another host.
 pub(super) fn name(node: &NodeConfig, report: &mut Report, snapshot: &ClusterSnapshot, server_uuid: &str) {
     const RULE: &str = "name";
     let name = &node.name;
-    let agents = || snapshot.agents.values().map(|node| &node.record);
-    let uuid = |agent: &AgentRecord| agent.server.as_ref().map(|server| server.server_uuid.clone());
-    let is_renamed = |agent: &&AgentRecord| {
-        agent.name != *name && is_local_agent(node, agent) && uuid(agent).as_deref() == Some(server_uuid)
-    };
-    if let Some(agent) = agents().find(is_renamed) {
-        let message = format!(
-            "this host's agent is running as {}, but the configured name is {name}",
-            agent.name
-        );
-        let hint = format!(
-            "set name: {} again, or restart the agent to apply the new name",
-            agent.name
-        );
+
+    let renamed = agents(snapshot)
+        .find(|agent| agent.name != *name && is_local_agent(node, agent) && manages_server(agent, server_uuid));
+    if let Some(agent) = renamed {
+        let old_name = &agent.name;
+        let message = format!("this host's agent is running as {old_name}, but the configured name is {name}");
+        let hint = format!("set name: {old_name} again, or restart the agent to apply the new name");
         return report.fail(RULE, message, &hint);
     }
-    let agent = agents().find(|agent| agent.name == *name);
-    let member = snapshot
-        .topology
-        .record()
-        .and_then(|topology| topology.members.get(name));
-    if let Some(agent) = agent.filter(|agent| !is_local_agent(node, agent) || agent.address != node.address) {
+
+    if let Some(agent) = agents(snapshot).find(|agent| agent.name == *name) {
         let address = &agent.address;
-        if is_local_agent(node, agent) {
-            let message = format!(
-                "the running agent has mysql.advertise {address}, but {} is configured",
-                node.address
-            );
-            report.warn(RULE, message, "restart the agent to apply the new address");
-        } else if let Some(duplicate) = findings::duplicate_name(snapshot, name, server_uuid) {
-            report.found(RULE, Verdict::Fail, duplicate);
-        } else {
+        if !is_local_agent(node, agent) {
+            if let Some(duplicate) = findings::duplicate_name(snapshot, name, server_uuid) {
+                return report.found(RULE, Verdict::Fail, duplicate);
+            }
+
             let message = format!(
                 "an agent named {name} ({address}) is registered from another host, another state_dir or a \
                  previous boot"
             );
-            report.warn(
-                RULE,
-                message,
-                &format!("if this outlasts the session timeout, {UNIQUE_NAME}"),
-            );
+            let hint = format!("if this outlasts the session timeout, {UNIQUE_NAME}");
+            return report.warn(RULE, message, &hint);
         }
-    } else if let Some(member) =
-        member.filter(|member| agent.is_none() && member.server_uuid != server_uuid && member.address != node.address)
+
+        if *address != node.address {
+            let message = format!(
+                "the running agent has mysql.advertise {address}, but {} is configured",
+                node.address
+            );
+            return report.warn(RULE, message, "restart the agent to apply the new address");
+        }
+    } else if let Some(topology) = snapshot.topology.record()
+        && let Some(member) = topology.members.get(name)
+        && member.server_uuid != server_uuid
+        && member.address != node.address
     {
         let owner = format!("{}, server_uuid {}", member.address, member.server_uuid);
         let message = format!("the name {name} belongs to another server ({owner}) whose agent is down");
-        report.warn(
-            RULE,
-            message,
-            &format!("unless this host replaces that server, {UNIQUE_NAME}"),
-        );
-    } else {
-        report.pass(RULE, format!("the name {name} is unique"));
+        let hint = format!("unless this host replaces that server, {UNIQUE_NAME}");
+        return report.warn(RULE, message, &hint);
     }
+
+    report.pass(RULE, format!("the name {name} is unique"));
 }
 
 /// Checks that `mysql.advertise` reaches this server. A mistake would otherwise go unnoticed until others use it.
@@ -95,82 +98,84 @@ pub(super) async fn advertise(
     let Ok(target) = own_target(config).at(&address) else {
         return;
     };
-    let result = peer::gtids(&target, QUERY_TIMEOUT)
+
+    let reached_uuid = peer::gtids(&target, QUERY_TIMEOUT)
         .await
         .map(|remote| remote.state.uuid);
-    let (verdict, message, hint) = advertise_verdict(&address, result, snapshot, &facts.server_uuid);
+    let (verdict, message, hint) = advertise_verdict(&address, reached_uuid, snapshot, &facts.server_uuid);
     report.add("advertise", verdict, message, hint);
 }
 
-/// `result` is the `server_uuid` found at `address`, and `uuid` is the local server's.
+/// Returns the verdict, the message and the hint for `mysql.advertise`, given the `server_uuid` found at `address`.
 fn advertise_verdict(
     address: &str,
-    result: Result<String, MysqlError>,
+    reached_uuid: Result<String, MysqlError>,
     snapshot: Option<&ClusterSnapshot>,
-    uuid: &str,
+    local_uuid: &str,
 ) -> (Verdict, Message, &'static str) {
-    let remote = match result {
-        Ok(remote) if remote == uuid => {
-            return (
-                Verdict::Pass,
-                format!("mysql.advertise {address} points to this server").into(),
-                "",
-            );
-        }
-        Ok(remote) => remote,
+    let reached_uuid = match reached_uuid {
+        Ok(uuid) => uuid,
         Err(error) => {
+            let message = error.message().context("cannot verify mysql.advertise from this host");
             let hint = "check mysql.advertise, bind_address, the firewall and the account's host pattern; behind \
                 NAT, test from another host";
-            return (
-                Verdict::Warn,
-                error.message().context("cannot verify mysql.advertise from this host"),
-                hint,
-            );
+            return (Verdict::Warn, message, hint);
         }
     };
-    let mut agents = snapshot
-        .into_iter()
-        .flat_map(|snapshot| snapshot.agents.values())
-        .map(|node| &node.record);
-    let owner = agents.find(|agent| agent.server.as_ref().is_some_and(|server| server.server_uuid == remote));
-    let owner_name = owner.map_or_else(
-        || format!("server {remote}"),
-        |agent| format!("{}'s server", agent.name),
-    );
-    let message = format!("mysql.advertise {address} points to {owner_name} instead of this server");
+
+    if reached_uuid == local_uuid {
+        let message = format!("mysql.advertise {address} points to this server");
+        return (Verdict::Pass, message.into(), "");
+    }
+
+    let owner = snapshot.and_then(|snapshot| agents(snapshot).find(|agent| manages_server(agent, &reached_uuid)));
+    let other_server = match owner {
+        Some(agent) => format!("{}'s server", agent.name),
+        None => format!("server {reached_uuid}"),
+    };
+    let message = format!("mysql.advertise {address} points to {other_server} instead of this server");
     let hint = "correct mysql.advertise or mysql.socket, then restart the agent";
     (Verdict::Fail, message.into(), hint)
 }
 
 /// Checks that the primary's heartbeat commits. If it waits, so do client writes.
 pub(super) fn writes_finish(report: &mut Report, snapshot: &ClusterSnapshot, server_uuid: &str) {
-    let hint = "restore a semi-sync replica (see degrade.*), kill the lock's holder, or remove the error's cause";
-    match blocked(snapshot, server_uuid) {
-        Some(None) => report.pass("writes-finish", "heartbeat writes on the primary succeed"),
-        Some(Some(by)) => report.fail(
-            "writes-finish",
-            by.context("the heartbeat on the primary is blocked"),
-            hint,
-        ),
-        None => {}
+    const RULE: &str = "writes-finish";
+    const HINT: &str =
+        "restore a semi-sync replica (see degrade.*), kill the lock's holder, or remove the error's cause";
+
+    let Some(primary) = local_healthy_primary(snapshot, server_uuid) else {
+        return;
+    };
+    match primary.blocked.clone() {
+        None => report.pass(RULE, "heartbeat writes on the primary succeed"),
+        Some(cause) => report.fail(RULE, cause.context("the heartbeat on the primary is blocked"), HINT),
     }
 }
 
-/// Returns the primary's `blocked` field, or `None` unless this server is reported as the healthy primary.
-fn blocked(snapshot: &ClusterSnapshot, server_uuid: &str) -> Option<Option<Message>> {
+/// Returns what the primary's agent reports about its server, or `None` unless that is this server and is healthy.
+fn local_healthy_primary<'a>(snapshot: &'a ClusterSnapshot, local_uuid: &str) -> Option<&'a ServerRecord> {
     let primary = snapshot.topology.record()?.primary.as_ref()?;
     let server = snapshot.agents.get(primary)?.record.server.as_ref()?;
+
     // Other rules report an unhealthy server.
-    (server.server_uuid == server_uuid && server.healthy).then(|| server.blocked.clone())
+    if server.server_uuid != local_uuid || !server.healthy {
+        return None;
+    }
+    Some(server)
 }
 
 /// Checks failover readiness as `status` does. The `topology` rule reports a missing primary.
 pub(super) async fn failover_ready(node: &NodeConfig, report: &mut Report, tree: &mut Tree) {
     const RULE: &str = "failover-ready";
     let status = session::status(tree, node).await;
-    let (Some(forecast), Some(_)) = (status.failover, status.primary) else {
+    if status.primary.is_none() {
+        return;
+    }
+    let Some(forecast) = status.failover else {
         return;
     };
+
     // Do not warn about a cooldown, which expires, or about a mode that the operator chose.
     let expected = forecast.is_one_of(&[Readiness::Cooldown, Readiness::NotAutomatic]) || node.mode == Mode::Observe;
     if expected {
@@ -203,27 +208,30 @@ pub(super) fn semi_sync_replicas(report: &mut Report, snapshot: &ClusterSnapshot
 /// Checks that the replication threads run and use GTID auto-positioning.
 pub(super) fn replication_threads(report: &mut Report, facts: &ServerFacts) {
     // A writable server's channel is a leftover that the agent removes. Do not advise starting it.
-    let Some(channel) = facts.channel.as_ref().filter(|_| !facts.writable()) else {
+    if facts.writable() {
+        return;
+    }
+    let Some(channel) = &facts.channel else {
         return;
     };
-    let running = channel.sql_running && channel.io == IoThread::Yes;
+
+    let io_running = channel.io == IoThread::Yes;
     let io_state = if channel.io == IoThread::Connecting {
         "is connecting"
     } else {
         "is not running"
     };
-    let io = thread_problem(
-        channel.io == IoThread::Yes,
-        &format!("the IO thread {io_state}"),
-        &channel.io_error,
-    );
-    let applier = thread_problem(channel.sql_running, "the applier is not running", &channel.sql_error);
-    let message = format!("the source is {}{io}{applier}", channel.source);
-    let hint = match channel.sql_running {
-        true => "run 'mysql-ha-agent status' for the cause; the agent stops the IO thread during an election",
-        false => "fix any error in SHOW REPLICA STATUS, then run START REPLICA SQL_THREAD",
+    let io_problem = thread_problem(io_running, &format!("the IO thread {io_state}"), &channel.io_error);
+    let applier_problem = thread_problem(channel.sql_running, "the applier is not running", &channel.sql_error);
+
+    let message = format!("the source is {}{io_problem}{applier_problem}", channel.source);
+    let hint = if channel.sql_running {
+        "run 'mysql-ha-agent status' for the cause; the agent stops the IO thread during an election"
+    } else {
+        "fix any error in SHOW REPLICA STATUS, then run START REPLICA SQL_THREAD"
     };
-    report.must("replication", running, message, hint);
+    report.must("replication", io_running && channel.sql_running, message, hint);
+
     report.must(
         "auto-position",
         channel.auto_position,
@@ -234,17 +242,19 @@ pub(super) fn replication_threads(report: &mut Report, facts: &ServerFacts) {
 
 /// Returns `problem` and the thread's last error as a clause to append, or nothing if the thread runs.
 fn thread_problem(running: bool, problem: &str, error: &str) -> String {
-    match (running, error) {
-        (true, _) => String::new(),
-        (false, "") => format!("; {problem}"),
-        (false, _) => format!("; {problem}: {error}"),
+    if running {
+        String::new()
+    } else if error.is_empty() {
+        format!("; {problem}")
+    } else {
+        format!("; {problem}: {error}")
     }
 }
 
 /// Warns about a read-only server without a replication channel while another server is the primary. This is typically
 /// an old primary with errant transactions.
 pub(super) fn missing_source(report: &mut Report, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
-    let Some((primary, _)) = unfollowed_primary(snapshot, facts) else {
+    let Some((primary, _)) = primary_to_rejoin(snapshot, facts) else {
         return;
     };
     report.warn(
@@ -254,14 +264,19 @@ pub(super) fn missing_source(report: &mut Report, snapshot: &ClusterSnapshot, fa
     );
 }
 
-/// Returns the primary's name and address if this server is read-only and has no source.
-fn unfollowed_primary<'a>(snapshot: &'a ClusterSnapshot, facts: &ServerFacts) -> Option<(&'a str, &'a str)> {
-    let topology = snapshot
-        .topology
-        .record()
-        .filter(|_| !facts.writable() && facts.channel.is_none())?;
-    let (name, primary) = topology.members.get_key_value(topology.primary.as_ref()?)?;
-    (primary.server_uuid != facts.server_uuid).then_some((name.as_str(), primary.address.as_str()))
+/// Returns the primary's name and address if that is another server, and this one is read-only and has no source.
+fn primary_to_rejoin<'a>(snapshot: &'a ClusterSnapshot, facts: &ServerFacts) -> Option<(&'a str, &'a str)> {
+    if facts.writable() || facts.channel.is_some() {
+        return None;
+    }
+
+    let topology = snapshot.topology.record()?;
+    let name = topology.primary.as_ref()?;
+    let primary = topology.members.get(name)?;
+    if primary.server_uuid == facts.server_uuid {
+        return None;
+    }
+    Some((name, &primary.address))
 }
 
 /// Checks a replica for errant transactions relative to its source, or to the primary if it has none or cascades.
@@ -273,32 +288,22 @@ pub(super) async fn errant_transactions(
     facts: &ServerFacts,
 ) {
     const RULE: &str = "own-transactions";
+
     // A standby receives any server's GTIDs ahead of its source's `gtid_executed`, so use the agent's comparison.
-    if let Some(snapshot) = snapshot.filter(|it| it.topology.record().is_some_and(|it| it.standby().is_some())) {
+    if let Some(snapshot) = snapshot
+        && let Some(topology) = snapshot.topology.record()
+        && topology.standby().is_some()
+    {
         let server = snapshot
             .agents
             .get(&config.name)
             .and_then(|agent| agent.record.server.as_ref());
         let errant = server.map(|server| server.errant.count()).unwrap_or_default();
-        return report.must(
-            RULE,
-            errant == 0,
-            format!("errant transactions: {errant}"),
-            "see 'mysql-ha-agent status'",
-        );
+        let message = format!("errant transactions: {errant}");
+        return report.must(RULE, errant == 0, message, "see 'mysql-ha-agent status'");
     }
-    let source = facts
-        .channel
-        .as_ref()
-        .filter(|_| !facts.writable())
-        .map(|channel| channel.source.as_str());
-    // A cascade can be ahead of its source, or share its errant transactions.
-    let topology = snapshot
-        .and_then(|snapshot| snapshot.topology.record())
-        .filter(|_| config.replica.source.is_some());
-    let primary = topology.and_then(|topology| topology.members.get(topology.primary.as_ref()?));
-    let source = source.map(|source| primary.map_or(source, |primary| primary.address.as_str()));
-    let Some(source) = source.or_else(|| Some(unfollowed_primary(snapshot?, facts)?.1)) else {
+
+    let Some(source) = reference_address(config, snapshot, facts) else {
         return;
     };
     let Ok(target) = own_target(config).at(source) else {
@@ -310,13 +315,15 @@ pub(super) async fn errant_transactions(
             let message = error
                 .message()
                 .map_text(|cause| format!("cannot read gtid_executed from {cause}"));
-            let hint = match error {
-                _ if error.is_unanswered() => "check that the source is running and reachable",
-                _ => "mysql.user needs the same password and privileges on every server (packaging/grants.sql)",
+            let hint = if error.is_unanswered() {
+                "check that the source is running and reachable"
+            } else {
+                "mysql.user needs the same password and privileges on every server (packaging/grants.sql)"
             };
             return report.warn(RULE, message, hint);
         }
     };
+
     // Ignore the source's own GTIDs: a replica receives them before the source finishes committing.
     let errant = facts
         .received()
@@ -325,12 +332,40 @@ pub(super) async fn errant_transactions(
     if errant.is_empty() {
         return report.pass(RULE, format!("no errant transactions relative to {source}"));
     }
+
     let alternative = "only if no rows changed, you can instead inject each GTID on the primary: \
         SET GTID_NEXT='UUID:NUMBER'; BEGIN; COMMIT; SET GTID_NEXT='AUTOMATIC'";
     let finding = findings::errant(&errant, &config.name, source)
         .and("this server cannot be promoted")
         .with_hint(alternative);
     report.found(RULE, Verdict::Warn, finding);
+}
+
+/// Returns the address of the server against which to look for errant transactions, which is usually the source.
+/// `None` if this server is writable, or there is no other server to compare it with.
+fn reference_address<'a>(
+    config: &Config,
+    snapshot: Option<&'a ClusterSnapshot>,
+    facts: &'a ServerFacts,
+) -> Option<&'a str> {
+    if facts.writable() {
+        return None;
+    }
+    let Some(channel) = &facts.channel else {
+        let (_, primary_address) = primary_to_rejoin(snapshot?, facts)?;
+        return Some(primary_address);
+    };
+
+    // A cascading replica can be ahead of its source, or share its errant transactions.
+    if config.replica.source.is_some()
+        && let Some(snapshot) = snapshot
+        && let Some(topology) = snapshot.topology.record()
+        && let Some(primary_name) = &topology.primary
+        && let Some(primary) = topology.members.get(primary_name)
+    {
+        return Some(&primary.address);
+    }
+    Some(&channel.source)
 }
 
 /// Checks that `replica.source` names a member and closes no cycle.
@@ -340,25 +375,22 @@ pub(super) fn replica_source(config: &Config, report: &mut Report, snapshot: &Cl
     report.found_or_pass("replica-source", Verdict::Fail, invalid, "replica.source is valid");
 }
 
-/// In `lossless` mode, eviction needs a separate replication account for each host.
+/// Warns if another host uses our replication account. In `lossless` mode, eviction needs one account for each host.
 pub(super) fn replication_accounts(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot) {
     const RULE: &str = "own-replication-account";
     if config.failover.durability != DurabilityMode::Lossless {
         return;
     }
+
     let user = &config.mysql.replication.user;
-    let others = snapshot
-        .agents
-        .values()
-        .map(|node| &node.record)
-        .filter(|agent| agent.name != config.name);
-    let sharing: Vec<&str> = others
-        .filter(|agent| agent.replication_user == *user)
+    let sharing: Vec<&str> = agents(snapshot)
+        .filter(|agent| agent.name != config.name && agent.replication_user == *user)
         .map(|agent| agent.name.as_str())
         .collect();
     if sharing.is_empty() {
         return report.pass(RULE, format!("no other host uses the replication account '{user}'"));
     }
+
     let message = format!(
         "replication account '{user}' is shared with {}: a failed host cannot be evicted and may block failover",
         sharing.join(", ")
@@ -378,23 +410,22 @@ pub(super) async fn locked_accounts(
     let Ok(locked) = accounts::locked_for_members(conn, QUERY_TIMEOUT).await else {
         return;
     };
-    let recorded = |member: &str| {
-        snapshot
-            .topology
-            .record()
-            .is_some_and(|topology| topology.durability.is_locked_at(member, &config.name))
-    };
-    let orphaned: Vec<String> = locked
-        .into_iter()
-        .filter(|(_, member)| !recorded(member))
-        .map(|(account, _)| account)
-        .collect();
+
+    let topology = snapshot.topology.record();
+    let mut orphaned = Vec::new();
+    for (account, member) in locked {
+        let is_recorded = topology.is_some_and(|topology| topology.durability.is_locked_at(&member, &config.name));
+        if !is_recorded {
+            orphaned.push(account);
+        }
+    }
     if orphaned.is_empty() {
         return report.pass(
             "locked-accounts",
             "no replication account is left locked on this server",
         );
     }
+
     let message = format!(
         "accounts locked by an eviction that the topology does not record: {}",
         orphaned.join(", ")
@@ -406,22 +437,16 @@ pub(super) async fn locked_accounts(
 
 /// Checks that `server_uuid` and `server_id` are unique in the cluster.
 pub(super) fn unique(node: &NodeConfig, report: &mut Report, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
-    let agents = snapshot.agents.values().map(|node| &node.record);
     // This server under another name is not a duplicate. The `name` rule covers that.
-    let others = agents.filter(|agent| agent.name != node.name && !is_local_agent(node, agent));
-    let (uuid, id) = (&facts.server_uuid, facts.server_id);
-    report.found_or_pass(
-        "unique-server-uuid",
-        Verdict::Fail,
-        findings::duplicate_uuid(others.clone(), uuid),
-        uuid.as_str(),
-    );
-    report.found_or_pass(
-        "unique-server-id",
-        Verdict::Fail,
-        findings::duplicate_server_id(others, id),
-        id.to_string(),
-    );
+    let others = agents(snapshot).filter(|agent| agent.name != node.name && !is_local_agent(node, agent));
+
+    let uuid = &facts.server_uuid;
+    let duplicate_uuid = findings::duplicate_uuid(others.clone(), uuid);
+    report.found_or_pass("unique-server-uuid", Verdict::Fail, duplicate_uuid, uuid.as_str());
+
+    let id = facts.server_id;
+    let duplicate_id = findings::duplicate_server_id(others, id);
+    report.found_or_pass("unique-server-id", Verdict::Fail, duplicate_id, id.to_string());
 }
 
 #[cfg(test)]
@@ -432,7 +457,6 @@ mod tests {
     use crate::operations::tests::seen;
     use mysql_ha_core::model::facts::Channel;
     use mysql_ha_core::model::gtid::GtidSet;
-    use mysql_ha_core::model::records::ServerRecord;
     use mysql_ha_core::model::snapshot::{Node, Versioned};
     use mysql_ha_core::model::time::Moment;
 
@@ -479,6 +503,10 @@ mod tests {
                 .collect(),
             ..ClusterSnapshot::default()
         }
+    }
+
+    fn blocked(snapshot: &ClusterSnapshot, local_uuid: &str) -> Option<Option<Message>> {
+        local_healthy_primary(snapshot, local_uuid).map(|server| server.blocked.clone())
     }
 
     fn verdict(agents: Vec<AgentRecord>) -> Option<(Verdict, String)> {
@@ -629,21 +657,21 @@ mod tests {
             ..ServerFacts::default()
         };
         assert_eq!(
-            unfollowed_primary(&adopted(Some("db1")), &facts),
+            primary_to_rejoin(&adopted(Some("db1")), &facts),
             Some(("db1", "10.0.0.1:3306"))
         );
         assert_eq!(
-            unfollowed_primary(&adopted(Some("db2")), &facts),
+            primary_to_rejoin(&adopted(Some("db2")), &facts),
             None,
             "is the primary itself"
         );
         assert_eq!(
-            unfollowed_primary(&adopted(None), &facts),
+            primary_to_rejoin(&adopted(None), &facts),
             None,
             "the topology rule reports this"
         );
         assert_eq!(
-            unfollowed_primary(&ClusterSnapshot::default(), &facts),
+            primary_to_rejoin(&ClusterSnapshot::default(), &facts),
             None,
             "not adopted"
         );
@@ -651,7 +679,7 @@ mod tests {
             super_read_only: false,
             ..facts.clone()
         };
-        assert_eq!(unfollowed_primary(&adopted(Some("db1")), &writable), None, "writable");
+        assert_eq!(primary_to_rejoin(&adopted(Some("db1")), &writable), None, "writable");
         let channel = Channel {
             source: "10.0.0.1:3306".into(),
             user: "repl".into(),
@@ -678,7 +706,7 @@ mod tests {
             ..facts
         };
         assert_eq!(
-            unfollowed_primary(&adopted(Some("db1")), &replica),
+            primary_to_rejoin(&adopted(Some("db1")), &replica),
             None,
             "its replication threads are checked instead"
         );

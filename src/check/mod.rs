@@ -1,7 +1,7 @@
 //! `check`: verifies the agent's prerequisites and gives a hint for each problem.
 //!
-//! [`run_rules`] has the order of the rules, and `server` reads the local server for all of them. A problem that another
-//! command reports too comes from [`mysql_ha_core::findings`], and gets only its rule name and verdict here.
+//! [`run_rules`] has the order of the rules, and `server` reads the local server for all of them. A problem that
+//! another command reports too comes from [`mysql_ha_core::findings`], and gets only its rule name and verdict here.
 
 pub(crate) mod agent;
 mod clock;
@@ -42,6 +42,9 @@ use mysql_ha_core::model::records::{DurabilitySettings, Mode};
 use mysql_ha_core::model::snapshot::{ClusterSnapshot, Session};
 use mysql_ha_core::report::status::is_silenced;
 
+/// The share of the session timeout that heartbeats and fencing may need, for the failsafe to be available.
+const FAILSAFE_SHARE: f64 = 0.98;
+
 /// Runs all rules. `path` is the configuration file.
 pub(crate) async fn check(config: &Config, path: &Path) -> Report {
     let mut report = Report::default();
@@ -49,11 +52,14 @@ pub(crate) async fn check(config: &Config, path: &Path) -> Report {
     report
 }
 
-/// Checks write availability first. systemd and other hosts come last, because each timeout costs seconds.
+/// Runs the rules in order, and skips those that need a service that is unreachable.
+///
+/// Write availability comes first. systemd and other hosts come last, because each timeout costs seconds.
 async fn run_rules(config: &Config, path: &Path, report: &mut Report) {
     security::host(config, path, report);
     hooks::hooks(config, report);
     guard(config, report);
+
     let mut server = server::read(config, report).await;
     if let Some(server) = &mut server {
         settings::settings(config, report, server).await;
@@ -66,11 +72,13 @@ async fn run_rules(config: &Config, path: &Path, report: &mut Report) {
         mysqld_process(config, report);
         unit::birth_times(config, &server.facts, report);
     }
+
     let tree = zookeeper(config, report, server.as_mut()).await;
     let snapshot = tree.as_ref().map(Tree::now);
     agent::agent(config, report, snapshot.as_deref());
     unit::unit(config, path, report).await;
     listener::http(config, report).await;
+
     if let Some(server) = &mut server {
         rewind::rewind(config, report, snapshot.as_deref(), server).await;
         let facts = &server.facts;
@@ -78,16 +86,21 @@ async fn run_rules(config: &Config, path: &Path, report: &mut Report) {
         members::advertise(config, report, snapshot.as_deref(), facts).await;
         members::errant_transactions(config, report, snapshot.as_deref(), facts).await;
     }
+
     if let Some(tree) = &tree {
         ensemble::write_access(tree, report).await;
         security::acls(config, tree, report).await;
         ensemble::members(config, report).await;
     }
-    if let (Some(snapshot), Some(server)) = (&snapshot, &server) {
+
+    if let Some(snapshot) = &snapshot
+        && let Some(server) = &server
+    {
         clock::clock(config, report, snapshot, &server.facts).await;
         promotion(config, report, snapshot).await;
         security::peers(config, report);
     }
+
     if let Some(server) = &mut server {
         tables::check(report, server).await;
     }
@@ -105,6 +118,7 @@ async fn promotion(config: &Config, report: &mut Report, snapshot: &ClusterSnaps
     }
 }
 
+/// Warns if this host's guard process is not running.
 fn guard(config: &Config, report: &mut Report) {
     let path = presence::guard_path(&config.run_dir, &config.cluster, &config.name);
     match presence::holder(&path) {
@@ -136,26 +150,25 @@ async fn replication_account(config: &Config, report: &mut Report, facts: &Serve
     const HINT: &str = "create mysql.replication.user with REPLICATION SLAVE on the primary (packaging/grants.sql), \
         and check its password";
     const NO_ANSWER: &str = "check the address and network; if logins are slow, set skip_name_resolve=ON on the source";
+
     let replication = &config.mysql.replication;
-    let address = facts
-        .channel
-        .as_ref()
-        .map_or_else(|| config.mysql.advertise.to_string(), |channel| channel.source.clone());
+    let address = match &facts.channel {
+        Some(channel) => channel.source.clone(),
+        None => config.mysql.advertise.to_string(),
+    };
     let target = match own_target(config).account_at(&address, &replication.user, replication.password.reveal()) {
         Ok(target) => target,
         Err(error) => return report.fail(RULE, error, HINT),
     };
+
     let mut conn = LazyConnection::new(target);
     match grants::of_session(&mut conn, QUERY_TIMEOUT).await {
         Ok(grants) => {
             let granted = grants.has("REPLICATION SLAVE");
             let lacks = if granted { "" } else { " but lacks REPLICATION SLAVE" };
-            report.must(
-                RULE,
-                granted,
-                format!("{} can log in at {address}{lacks}", replication.user),
-                HINT,
-            );
+            let message = format!("{} can log in at {address}{lacks}", replication.user);
+            report.must(RULE, granted, message, HINT);
+
             readiness::password_expiry("replication-password", &mut conn, report).await;
         }
         // The error's own text would blame the agent's account.
@@ -193,6 +206,7 @@ async fn zookeeper(config: &Config, report: &mut Report, server: Option<&mut Ser
             return None;
         }
     };
+
     let snapshot = tree.now();
     if is_silenced(&snapshot, &config.name) {
         report.warn(
@@ -202,19 +216,10 @@ async fn zookeeper(config: &Config, report: &mut Report, server: Option<&mut Ser
         );
     }
     if let Session::Connected { granted, .. } = snapshot.session {
-        report.pass(
-            "zookeeper",
-            format!("connected, session timeout granted: {:.1} s", granted.as_secs_f64()),
-        );
-        let timing = config.timing(granted);
-        let (needed, available) = (timing.sum().as_secs_f64(), granted.as_secs_f64());
-        let sum = format!("the timeouts need {needed:.2} s of the {available:.2} s session timeout");
-        match timing.check() {
-            Ok(()) => report.pass("timing", sum),
-            Err(error) => report.found("timing", Fail, error.message()),
-        }
+        session_timeout(config, report, granted);
         failsafe(config, report, granted);
     }
+
     let node = session::node_config(config, "check").ok();
     if let Some(Server { conn, facts, .. }) = server {
         if let Some(node) = &node {
@@ -225,14 +230,34 @@ async fn zookeeper(config: &Config, report: &mut Report, server: Option<&mut Ser
         members::writes_finish(report, &snapshot, &facts.server_uuid);
         members::missing_source(report, &snapshot, facts);
     }
+
     members::replication_accounts(config, report, &snapshot);
     members::replica_source(config, report, &snapshot);
     records(config, report, &snapshot);
-    if let Some(node) = node.filter(|_| snapshot.topology.record().is_some()) {
+
+    if let Some(node) = node
+        && snapshot.topology.record().is_some()
+    {
         members::semi_sync_replicas(report, &snapshot);
         members::failover_ready(&node, report, &mut tree).await;
     }
     Some(tree)
+}
+
+/// Reports the session timeout that ZooKeeper has `granted`, and checks that the configured timeouts fit into it.
+fn session_timeout(config: &Config, report: &mut Report, granted: Duration) {
+    let available = granted.as_secs_f64();
+    let message = format!("connected, session timeout granted: {available:.1} s");
+    report.pass("zookeeper", message);
+
+    let timing = config.timing(granted);
+    if let Err(error) = timing.check() {
+        return report.found("timing", Fail, error.message());
+    }
+
+    let needed = timing.sum().as_secs_f64();
+    let message = format!("the timeouts need {needed:.2} s of the {available:.2} s session timeout");
+    report.pass("timing", message);
 }
 
 /// Checks that the cluster's records are readable, name a primary and have this host's durability settings.
@@ -241,6 +266,7 @@ fn records(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot) {
     for damaged in findings::damaged_records(snapshot) {
         report.found("zookeeper-records", Fail, damaged);
     }
+
     let topology = match findings::topology(snapshot) {
         Ok(topology) => topology,
         Err(unreadable) if snapshot.topology.is_unreadable() => return report.found(RULE, Fail, unreadable),
@@ -248,24 +274,17 @@ fn records(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot) {
         Err(absent) if config.failover.mode == Mode::Observe => return report.pass(RULE, absent.text()),
         Err(absent) => return report.found(RULE, Warn, absent),
     };
-    let (durability, sync_replicas) = (config.failover.durability, config.failover.sync_replicas);
-    let own = [(
-        &config.name,
-        DurabilitySettings {
-            durability,
-            sync_replicas,
-        },
-    )];
-    let in_effect = format!(
-        "in effect: {durability} (sync_replicas {})",
-        topology.durability.ack_count()
-    );
-    report.found_or_pass(
-        "durability-in-force",
-        Warn,
-        findings::durability_differs(&topology.durability, own),
-        in_effect,
-    );
+
+    let durability = config.failover.durability;
+    let configured = DurabilitySettings {
+        durability,
+        sync_replicas: config.failover.sync_replicas,
+    };
+    let mismatch = findings::durability_differs(&topology.durability, [(&config.name, configured)]);
+    let ack_count = topology.durability.ack_count();
+    let in_effect = format!("in effect: {durability} (sync_replicas {ack_count})");
+    report.found_or_pass("durability-in-force", Warn, mismatch, in_effect);
+
     match findings::primary(topology) {
         Ok(name) => report.pass(RULE, format!("primary {name}, epoch {}", topology.epoch)),
         Err(vacant) => report.fail(RULE, vacant.text(), "run 'mysql-ha-agent status' for the cause"),
@@ -277,15 +296,18 @@ fn failsafe(config: &Config, report: &mut Report, granted: Duration) {
     if !config.has_failsafe() {
         return;
     }
-    if let Some(window) = config.failsafe_window(granted).map(|window| window.as_secs_f64()) {
+
+    if let Some(window) = config.failsafe_window(granted) {
+        let window = window.as_secs_f64();
         let message = format!("during a ZooKeeper outage, each acknowledged heartbeat allows writes for {window:.2} s");
         return report.pass("failsafe", message);
     }
+
     let needed = (config.heartbeat.interval + config.heartbeat.timeout * 2 + config.fencing.budget).as_secs_f64();
     let message = format!(
         "failsafe is unavailable: heartbeat.interval + 2 × heartbeat.timeout + fencing.budget is {needed:.2} s, \
          but must be below {:.2} s (98 % of the session timeout)",
-        granted.as_secs_f64() * 0.98
+        granted.as_secs_f64() * FAILSAFE_SHARE
     );
     let hint = "lower heartbeat.interval or heartbeat.timeout to stay writable in a ZooKeeper outage";
     report.warn("failsafe", message, hint);

@@ -20,7 +20,9 @@ pub(crate) const TIME_LIMIT: Duration = Duration::from_secs(8);
 pub(crate) async fn check_within(limit: Duration, config: &Config, path: &Path) -> Report {
     let (sender, findings) = mpsc::channel();
     let (done, finished) = oneshot::channel();
-    let (config, path) = (config.clone(), path.to_owned());
+    let config = config.clone();
+    let path = path.to_owned();
+
     // Use a separate thread and runtime: blocking file I/O on a stalled disk would also block the timer.
     thread::spawn(move || {
         let mut report = Report {
@@ -32,11 +34,13 @@ pub(crate) async fn check_within(limit: Duration, config: &Config, path: &Path) 
             let _ = done.send(());
         }
     });
+
     let completed = matches!(timeout(limit, finished).await, Ok(Ok(())));
     let mut report = Report {
         findings: findings.try_iter().collect(),
         ..Report::default()
     };
+
     if !completed {
         let last = report.findings.last().map_or("none", |finding| finding.rule);
         let message = format!(

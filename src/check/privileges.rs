@@ -63,37 +63,51 @@ const ON_HEARTBEAT: &[Privilege] = &[
     ("DROP", Warn, "drop the heartbeat schema in 'leave'"),
 ];
 
-/// Returns the worst verdict and a description of each missing privilege.
-pub(crate) fn missing(grants: &Grants, schema: &str) -> (Verdict, Vec<String>) {
-    let global = GLOBAL
-        .iter()
-        .filter(|(names, ..)| !names.split(" or ").any(|name| grants.has(name)));
-    let global = global.map(|(names, verdict, purpose)| (*verdict, format!("{names} (to {purpose})")));
-    let on = |schema: &str, (name, verdict, purpose): Privilege| {
-        (!grants.has_on(schema, name)).then(|| (verdict, format!("{name} ON {schema}.* (to {purpose})")))
-    };
-    let heartbeat = ON_HEARTBEAT.iter().filter_map(|privilege| on(schema, *privilege));
-    let sessions = on(
-        "performance_schema",
-        ("SELECT", Fail, "find sessions that block fencing"),
-    );
-    let mut all: Vec<(Verdict, String)> = global.chain(heartbeat).chain(sessions).collect();
-    all.sort_by_key(|(verdict, _)| std::cmp::Reverse(*verdict));
-    let worst = all.first().map_or(Verdict::Pass, |(verdict, _)| *verdict);
-    (worst, all.into_iter().map(|(_, descriptions)| descriptions).collect())
+/// The privileges needed on `performance_schema`.
+const ON_PERFORMANCE_SCHEMA: &[Privilege] = &[("SELECT", Fail, "find sessions that block fencing")];
+
+/// Returns the worst verdict and a description of each missing privilege, the most serious first.
+pub(crate) fn missing(grants: &Grants, heartbeat_schema: &str) -> (Verdict, Vec<String>) {
+    let mut missing = Vec::new();
+    for &(names, verdict, purpose) in GLOBAL {
+        let is_granted = names.split(" or ").any(|name| grants.has(name));
+        if !is_granted {
+            missing.push((verdict, format!("{names} (to {purpose})")));
+        }
+    }
+
+    for (schema, privileges) in [
+        (heartbeat_schema, ON_HEARTBEAT),
+        ("performance_schema", ON_PERFORMANCE_SCHEMA),
+    ] {
+        for &(name, verdict, purpose) in privileges {
+            if !grants.has_on(schema, name) {
+                missing.push((verdict, format!("{name} ON {schema}.* (to {purpose})")));
+            }
+        }
+    }
+
+    missing.sort_by_key(|(verdict, _)| std::cmp::Reverse(*verdict));
+    let worst = missing.first().map_or(Verdict::Pass, |(verdict, _)| *verdict);
+    let descriptions = missing.into_iter().map(|(_, description)| description).collect();
+    (worst, descriptions)
 }
 
+/// Reports the privileges that the agent's account lacks, or the error with which reading its `grants` has failed.
 pub(super) fn privileges(config: &Config, report: &mut Report, grants: &Result<Grants, MysqlError>) {
     let grants = match grants {
         Ok(grants) => grants,
         Err(error) => return report.fail("privileges", error.message(), RUN_GRANTS),
     };
+
     let (verdict, missing) = missing(grants, &config.heartbeat.schema);
-    let message = match missing.is_empty() {
-        true => "the agent's account has all required privileges".to_owned(),
-        false => format!("missing privileges: {}", missing.join("; ")),
+    let message = if missing.is_empty() {
+        "the agent's account has all required privileges".to_owned()
+    } else {
+        format!("missing privileges: {}", missing.join("; "))
     };
     report.add("privileges", verdict, message, RUN_GRANTS);
+
     eviction_privileges(grants, report);
 }
 
@@ -109,6 +123,7 @@ fn eviction_privileges(grants: &Grants, report: &mut Report) {
     if !grants.reads("mysql", "user", &["User", "Host", "account_locked"]) {
         missing.push("SELECT (User, Host, account_locked) ON mysql.user");
     }
+
     let message = if missing.is_empty() {
         "the agent has the privileges to evict a replica from the sync set".to_owned()
     } else {

@@ -101,7 +101,7 @@ impl Report {
         self.add(rule, Verdict::Fail, text, hint);
     }
 
-    /// Records a finding that other commands report too.
+    /// Records a finding that brings its own hints, such as one that other commands report too.
     pub(super) fn found(&mut self, rule: &'static str, verdict: Verdict, finding: Message) {
         self.record(rule, verdict, Message::new(finding.text()), finding.hints().to_vec());
     }
@@ -130,10 +130,13 @@ impl Report {
         self.add(rule, if passed { Verdict::Pass } else { Verdict::Warn }, text, hint);
     }
 
-    /// 0 when nothing failed, 1 when something did, 3 or 4 when ZooKeeper or MySQL could not be reached.
+    /// Returns the exit code: 0 if nothing failed, 1 if something did, 3 or 4 if ZooKeeper or MySQL was unreachable.
     pub(crate) fn exit(&self) -> Exit {
+        if let Some(exit) = self.unreachable {
+            return exit;
+        }
+
         let has_failed = self.findings.iter().any(|finding| finding.verdict == Verdict::Fail);
-        self.unreachable
-            .unwrap_or(if has_failed { Exit::No } else { Exit::Done })
+        if has_failed { Exit::No } else { Exit::Done }
     }
 }

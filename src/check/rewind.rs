@@ -30,22 +30,18 @@ const MIN_BUDGET: u64 = 1 << 20;
 #[derive(Default)]
 struct Obstacles(Vec<Message>);
 
+/// Warns, in one finding, about everything that would keep `prestart` from rewinding this server.
 pub(super) async fn rewind(
     config: &Config,
     report: &mut Report,
     snapshot: Option<&ClusterSnapshot>,
     server: &mut Server,
 ) {
-    let Server {
-        conn,
-        facts,
-        variables: Some(variables),
-        ..
-    } = server
-    else {
+    let facts = &server.facts;
+    let Some(variables) = &server.variables else {
         return;
     };
-    let cannot_rewind = |why: &str| format!("prestart cannot rewind, so a crashed primary may need a clone: {why}");
+
     // These two are the operator's choice, so they are stated without a warning.
     if !config.rejoin.rewind {
         return report.pass(RULE, cannot_rewind("rejoin.rewind is false"));
@@ -53,8 +49,9 @@ pub(super) async fn rewind(
     if config.failover.durability != DurabilityMode::Lossless {
         return report.pass(RULE, cannot_rewind("failover.durability is async"));
     }
+
     let mut obstacles = Obstacles::default();
-    match conn.row(MYISAM, QUERY_TIMEOUT).await {
+    match server.conn.row(MYISAM, QUERY_TIMEOUT).await {
         Ok(myisam) => obstacles.check_server(variables, myisam.text("file"), facts),
         Err(error) => {
             let message = error
@@ -67,14 +64,19 @@ pub(super) async fn rewind(
     if let Some(snapshot) = snapshot {
         obstacles.check_cluster(snapshot, facts);
     }
+
     match Message::merge(obstacles.0) {
         Some(all) => report.found(RULE, Verdict::Warn, all.map_text(cannot_rewind)),
-        None => report.pass(RULE, scope(config, facts)),
+        None => report.pass(RULE, describe_limits(config, facts)),
     }
 }
 
-/// Describes the limits that depend on the circumstances of a crash.
-fn scope(config: &Config, facts: &ServerFacts) -> String {
+fn cannot_rewind(why: &str) -> String {
+    format!("prestart cannot rewind, so a crashed primary may need a clone: {why}")
+}
+
+/// Says that a rewind is possible, with the limits that depend on the circumstances of a crash.
+fn describe_limits(config: &Config, facts: &ServerFacts) -> String {
     let mut text = "prestart can rewind unacknowledged InnoDB transactions".to_owned();
     if Version::parse(&facts.version).is_some_and(|Version(major, minor, patch)| (major, minor, patch) < XA_SINCE) {
         text += " (XA needs MySQL 8.0.30)";
@@ -93,7 +95,8 @@ impl Obstacles {
         self.0.push(problem.into().with_hint(hint));
     }
 
-    fn check_server(&mut self, variables: &Variables, myisam: Option<String>, facts: &ServerFacts) {
+    /// Adds the obstacles in the server's settings and data. `myisam_file` is a MyISAM file that it has used, if any.
+    fn check_server(&mut self, variables: &Variables, myisam_file: Option<String>, facts: &ServerFacts) {
         if variables.get("binlog_encryption") == "ON" {
             self.add(
                 "binlog_encryption=ON",
@@ -103,6 +106,7 @@ impl Obstacles {
         if variables.get("binlog_checksum") == "NONE" {
             self.add("binlog_checksum=NONE", "set binlog_checksum=CRC32");
         }
+
         if !facts.synced_commits {
             let problem = "sync_binlog or innodb_flush_log_at_trx_commit is not 1, or the redo log is not durable";
             self.add(problem, "see the rule durable-commits");
@@ -110,11 +114,12 @@ impl Obstacles {
         if facts.executed.has_tags() {
             self.add("gtid_executed contains tagged GTIDs", "use rejoin.policy: clone");
         }
+
         let engine = variables.get("default_storage_engine");
         if !engine.eq_ignore_ascii_case("InnoDB") {
             self.add(format!("default_storage_engine={engine}"), "use InnoDB for all tables");
         }
-        if let Some(file) = myisam {
+        if let Some(file) = myisam_file {
             self.add(
                 format!("writes to MyISAM tables cannot be rolled back ({file})"),
                 "use InnoDB for all tables",
@@ -122,6 +127,7 @@ impl Obstacles {
         }
     }
 
+    /// Adds the obstacles on disk: too little space in `state_dir`, or server files that `prestart` cannot use.
     fn check_files(&mut self, config: &Config, facts: &ServerFacts) {
         if datadir::copy_budget(&config.state_dir) < MIN_BUDGET {
             self.add(
@@ -129,6 +135,7 @@ impl Obstacles {
                 "free up space in state_dir",
             );
         }
+
         let Some(files) = facts.files.clone() else {
             return self.add(
                 "the server's files cannot be located",
@@ -137,48 +144,65 @@ impl Obstacles {
         };
         let owner = mysqld::find_process(config).and_then(|mysqld| mysqld.ok()?.uid().ok());
         let files = ServerFiles { owner, ..files };
-        let usable = datadir::newest_binary_log(files.index.as_ref(), files.datadir.as_ref()).and_then(|path| {
-            datadir::check_rewindable(&files, &path).map_err(|source| DatadirError::Io { path, source })
-        });
-        let problem = match usable {
-            // `check` may run as an ordinary user, whereas `prestart` runs as root.
-            Err(DatadirError::Io { source, .. }) if source.kind() == ErrorKind::PermissionDenied => return,
-            Err(error) => error.to_string(),
-            Ok(()) if datadir::server_uuid(files.datadir.as_ref()).as_ref() == Some(&facts.server_uuid) => return,
-            Ok(()) => format!("auto.cnf in {} does not identify this server", files.datadir),
-        };
-        self.add(
-            problem,
-            "mysqld's files must be regular files that it owns, visible to the agent at the same paths",
-        );
+
+        if let Some(problem) = file_problem(&files, &facts.server_uuid) {
+            let hint = "mysqld's files must be regular files that it owns, visible to the agent at the same paths";
+            self.add(problem, hint);
+        }
     }
 
+    /// Adds the obstacles in the cluster: no semi-sync, or a server for which no agent reports what it has received.
     fn check_cluster(&mut self, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
         let Some(topology) = snapshot.topology.record() else {
             return;
         };
+
         if topology.durability.degraded || !topology.durability.has_sync_set() {
             self.add(
                 "replication is asynchronous or degraded",
                 "restore semi-sync; see 'mysql-ha-agent status'",
             );
         }
-        // A replica has nothing to rewind, so it may feed unmanaged servers.
-        for uuid in facts.replicas.iter().filter(|_| facts.writable()) {
-            if !topology.members.values().any(|member| member.server_uuid == *uuid) {
-                let hint = "run an agent on each replica, or let unmanaged servers replicate from a replica";
-                self.add(format!("unmanaged replica {uuid} is connected"), hint);
+
+        // A replica has nothing to rewind, so unmanaged servers may replicate from it.
+        if facts.writable() {
+            for uuid in &facts.replicas {
+                let is_member = topology.members.values().any(|member| member.server_uuid == *uuid);
+                if !is_member {
+                    let hint = "run an agent on each replica, or let unmanaged servers replicate from a replica";
+                    self.add(format!("unmanaged replica {uuid} is connected"), hint);
+                }
             }
         }
+
         for name in topology.members.keys() {
-            if snapshot
-                .agents
-                .get(name)
-                .is_none_or(|agent| agent.record.server.is_none())
-            {
+            let server = snapshot.agents.get(name).and_then(|agent| agent.record.server.as_ref());
+            if server.is_none() {
                 let hint = "start the missing agents, or run 'mysql-ha-agent remove NAME'";
                 self.add(format!("no agent reports what {name} has received"), hint);
             }
         }
     }
+}
+
+/// Returns why `prestart` could not use the server's files. `None` if it could, or if this user may not read them.
+fn file_problem(files: &ServerFiles, server_uuid: &str) -> Option<String> {
+    match check_newest_binary_log(files) {
+        Ok(()) => {}
+        // `check` may run as an ordinary user, whereas `prestart` runs as root.
+        Err(DatadirError::Io { source, .. }) if source.kind() == ErrorKind::PermissionDenied => return None,
+        Err(error) => return Some(error.to_string()),
+    }
+
+    let uuid_on_disk = datadir::server_uuid(files.datadir.as_ref());
+    if uuid_on_disk.as_deref() != Some(server_uuid) {
+        return Some(format!("auto.cnf in {} does not identify this server", files.datadir));
+    }
+    None
+}
+
+/// Fails unless the server's newest binary log can be found, and is a file that `prestart` may rewind.
+fn check_newest_binary_log(files: &ServerFiles) -> Result<(), DatadirError> {
+    let path = datadir::newest_binary_log(files.index.as_ref(), files.datadir.as_ref())?;
+    datadir::check_rewindable(files, &path).map_err(|source| DatadirError::Io { path, source })
 }

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report, Verdict};
 use super::server::Server;
-use crate::config::sections::Auth;
 use crate::config::{Config, SecretOrigin};
 use crate::local_server::directories::trusted_directories;
 use crate::local_server::target::files;
@@ -15,6 +14,10 @@ use crate::operations::session::Tree;
 use crate::os::files::private::foreign_parent;
 use mysql_ha_core::findings;
 use mysql_ha_core::model::message::Message;
+
+const SECONDS_PER_DAY: i64 = 86_400;
+/// The permission bit that lets all users read a file.
+const WORLD_READABLE: u32 = 0o004;
 
 /// Runs the rules that need no server.
 pub(super) fn host(config: &Config, path: &Path, report: &mut Report) {
@@ -29,58 +32,66 @@ pub(super) fn host(config: &Config, path: &Path, report: &mut Report) {
 /// Warns before mysqld's certificate expires, if the members verify it.
 pub(super) async fn expiry(config: &Config, conn: &mut LazyConnection, report: &mut Report) {
     const RULE: &str = "certificate-expiry";
-    let Some(loaded) = Loaded::read(conn, QUERY_TIMEOUT)
-        .await
-        .filter(|_| config.mysql.tls().is_some())
-    else {
+    let Some(certificate) = Loaded::read(conn, QUERY_TIMEOUT).await else {
         return;
     };
-    let now = jiff::Timestamp::now().as_second();
-    match loaded.overdue(now) {
-        Some(finding) => report.found(RULE, Verdict::Warn, finding),
-        None => report.pass(
-            RULE,
-            format!(
-                "mysqld's certificate expires in {} days",
-                (loaded.expiry() - now) / 86_400
-            ),
-        ),
+    if config.mysql.tls().is_none() {
+        return;
     }
+
+    let now = jiff::Timestamp::now().as_second();
+    if let Some(finding) = certificate.overdue(now) {
+        return report.found(RULE, Verdict::Warn, finding);
+    }
+
+    let days_left = (certificate.expiry() - now) / SECONDS_PER_DAY;
+    report.pass(RULE, format!("mysqld's certificate expires in {days_left} days"));
 }
 
 /// Warns about world-readable files that hold secrets.
-fn secrets(config: &Config, path: &Path, report: &mut Report) {
-    let mysql = &config.mysql;
-    let passwords = [&mysql.password, &mysql.replication.password].into_iter();
-    let passwords = passwords.chain(config.zookeeper.auth().into_iter().flat_map(Auth::passwords));
-    let mut secret_files: Vec<PathBuf> = passwords
-        .filter_map(|secret| match secret.origin() {
-            SecretOrigin::Inline => Some(path.to_owned()),
-            SecretOrigin::File(file) => Some(file.into()),
-            SecretOrigin::Environment(_) => None,
-        })
-        .collect();
-    let keys = [config.zookeeper.tls(), mysql.tls()].into_iter().flatten();
-    secret_files.extend(keys.filter_map(|tls| tls.identity.files().map(|(_, key)| key)));
-    secret_files.sort();
-    secret_files.dedup();
-    const WORLD_READABLE: u32 = 0o004;
-    let readable: Vec<String> = secret_files
+fn secrets(config: &Config, config_path: &Path, report: &mut Report) {
+    const RULE: &str = "secrets";
+
+    let readable: Vec<String> = secret_files(config, config_path)
         .iter()
         .filter(|file| std::fs::metadata(file).is_ok_and(|metadata| metadata.mode() & WORLD_READABLE != 0))
         .map(|file| file.display().to_string())
         .collect();
-    let hint = "chmod 0640 each file and chown it to the agent's user";
-    match readable.join(", ").as_str() {
-        "" => report.pass("secrets", "no password or key file is world-readable"),
-        files => report.warn(
-            "secrets",
-            format!("world-readable password or key files: {files}"),
-            hint,
-        ),
+    if readable.is_empty() {
+        return report.pass(RULE, "no password or key file is world-readable");
     }
+
+    let message = format!("world-readable password or key files: {}", readable.join(", "));
+    report.warn(RULE, message, "chmod 0640 each file and chown it to the agent's user");
 }
 
+/// Returns the files that hold a password or a private key, sorted and without duplicates.
+fn secret_files(config: &Config, config_path: &Path) -> Vec<PathBuf> {
+    let mut passwords = vec![&config.mysql.password, &config.mysql.replication.password];
+    if let Some(auth) = config.zookeeper.auth() {
+        passwords.extend(auth.passwords());
+    }
+
+    let mut paths = Vec::new();
+    for password in passwords {
+        match password.origin() {
+            SecretOrigin::Inline => paths.push(config_path.to_owned()),
+            SecretOrigin::File(file) => paths.push(file.into()),
+            SecretOrigin::Environment(_) => {}
+        }
+    }
+    for tls in [config.zookeeper.tls(), config.mysql.tls()].into_iter().flatten() {
+        if let Some((_, key_file)) = tls.identity.files() {
+            paths.push(key_file);
+        }
+    }
+
+    paths.sort();
+    paths.dedup();
+    paths
+}
+
+/// Checks that no other user can write to `state_dir` and `run_dir`, or replace them.
 fn directories(config: &Config, report: &mut Report) {
     const RULE: &str = "directories";
     match trusted_directories(config) {
@@ -94,10 +105,9 @@ fn directories(config: &Config, report: &mut Report) {
             "fix state_dir or run_dir before starting the agent and the guard",
         ),
     }
-    if let Some(parent) = [&config.state_dir, &config.run_dir]
-        .into_iter()
-        .find_map(|path| foreign_parent(path))
-    {
+
+    let directories = [&config.state_dir, &config.run_dir];
+    if let Some(parent) = directories.into_iter().find_map(|path| foreign_parent(path)) {
         let message = format!(
             "{} belongs to another user, who can replace state_dir or run_dir",
             parent.display()
@@ -110,6 +120,7 @@ fn directories(config: &Config, report: &mut Report) {
     }
 }
 
+/// Checks that the configured TLS files can be loaded.
 fn certificates(config: &Config, report: &mut Report) {
     for (rule, section, tls) in [
         ("zookeeper-tls-files", "zookeeper.tls", config.zookeeper.tls()),
@@ -127,17 +138,17 @@ fn certificates(config: &Config, report: &mut Report) {
 pub(super) async fn replication(config: &Config, report: &mut Report, server: &mut Server) {
     const RULE: &str = "replication-tls";
     let Some(variables) = &server.variables else { return };
+
     let sql = "SELECT 1 FROM performance_schema.replication_connection_configuration WHERE SSL_ALLOWED = 'NO'";
     let has_plain_channel = match server.conn.rows(sql, QUERY_TIMEOUT).await {
         Ok(rows) => !rows.is_empty(),
         Err(error) => return report.fail(RULE, error, RUN_GRANTS),
     };
-    let (required, verifies) = (
-        variables.get("require_secure_transport") == "ON",
-        config.mysql.tls().is_some(),
-    );
+    let requires_tls = variables.get("require_secure_transport") == "ON";
+    let agents_use_tls = config.mysql.tls().is_some();
+
     match config.mysql.replication.tls {
-        None if required && (has_plain_channel || !verifies) => report.fail(
+        None if requires_tls && (has_plain_channel || !agents_use_tls) => report.fail(
             RULE,
             "require_secure_transport=ON, but replication or the agents connect without TLS",
             "set mysql.tls.ca_file and mysql.replication.tls: true on all hosts",
@@ -146,13 +157,13 @@ pub(super) async fn replication(config: &Config, report: &mut Report, server: &m
             RULE,
             "each channel keeps its TLS options (mysql.replication.tls is not set)",
         ),
-        Some(false) if required => report.fail(
+        Some(false) if requires_tls => report.fail(
             RULE,
             "replicas cannot connect: require_secure_transport=ON, but mysql.replication.tls is false",
             "set mysql.replication.tls: true on all hosts and restart the agents",
         ),
         Some(false) => report.pass(RULE, "replication does not use TLS (mysql.replication.tls is false)"),
-        Some(true) if !verifies => report.warn(
+        Some(true) if !agents_use_tls => report.warn(
             RULE,
             "replication does not verify the source's TLS certificate: mysql.tls is not set",
             "set mysql.tls.ca_file and each server's ssl_ca to the cluster's CA certificate",
@@ -181,6 +192,7 @@ pub(super) fn peers(config: &Config, report: &mut Report) {
             hint,
         );
     }
+
     if config.mysql.tls().is_some() {
         report.pass("mysql-peers", "MySQL peers are verified by their TLS certificates");
     } else {
@@ -195,6 +207,7 @@ pub(super) async fn acls(config: &Config, tree: &Tree, report: &mut Report) {
     if config.zookeeper.auth().is_none() {
         return;
     }
+
     match acl_finding(tree).await {
         Ok((verdict, finding)) => report.found("zookeeper-acl", verdict, finding),
         Err(why) => report.warn(
@@ -205,33 +218,49 @@ pub(super) async fn acls(config: &Config, tree: &Tree, report: &mut Report) {
     }
 }
 
-/// Returns the verdict and the finding. Fails only for an ACL that the agents cannot repair.
+/// Audits the ACLs, and returns the verdict and the finding. The verdict is `Fail` only for an ACL that the agents
+/// cannot repair. An error means that ZooKeeper could not be read.
 async fn acl_finding(tree: &Tree) -> Result<(Verdict, Message), Message> {
     let wrong = tree.writer.audit_acls().await?.wrong;
     let Some(first) = wrong.first() else {
-        return Ok(match tree.writer.open_ancestor().await? {
-            None => (Verdict::Pass, Message::new("the ACLs match zookeeper.auth")),
-            Some(grant) => (
-                Verdict::Warn,
-                Message::new(format!(
-                    "others can create or replace the cluster's znode until an agent has started: {grant}"
-                ))
-                .with_hint("start the agent, then run check again"),
-            ),
-        });
+        return ancestor_finding(tree).await;
     };
+
     let blockers = tree.writer.acl_blockers(&tree.now()).await?.join(", ");
-    let (verdict, example, hint) = if !blockers.is_empty() {
+    let mut unrepairable = Vec::new();
+    if blockers.is_empty() {
+        let dry_run = true;
+        unrepairable = tree.writer.repair_acls(&wrong, dry_run).await?;
+    }
+
+    let example = unrepairable.first().copied().unwrap_or(first);
+    let problem = Message::new(format!(
+        "ACLs that differ from zookeeper.auth: {}; for example, {} {}",
+        wrong.len(),
+        example.node,
+        example.difference
+    ));
+
+    if !blockers.is_empty() {
         let hint =
             format!("run the agent with the same zookeeper.auth on {blockers}, or 'remove' members that are gone");
-        (Verdict::Warn, first, hint)
-    } else if let Some(denied) = tree.writer.repair_acls(&wrong, true).await?.first() {
-        (Verdict::Fail, *denied, denied.admin_hint())
-    } else {
-        let hint = "the primary's agent repairs ACLs at its next audit; otherwise check its zookeeper.auth and its log";
-        (Verdict::Warn, first, hint.to_owned())
+        return Ok((Verdict::Warn, problem.with_hint(hint)));
+    }
+    if !unrepairable.is_empty() {
+        return Ok((Verdict::Fail, problem.with_hint(example.admin_hint())));
+    }
+
+    let hint = "the primary's agent repairs ACLs at its next audit; otherwise check its zookeeper.auth and its log";
+    Ok((Verdict::Warn, problem.with_hint(hint)))
+}
+
+/// Returns the finding for a cluster without wrong ACLs: a warning if a znode above it is open to others.
+async fn ancestor_finding(tree: &Tree) -> Result<(Verdict, Message), Message> {
+    let Some(grant) = tree.writer.open_ancestor().await? else {
+        return Ok((Verdict::Pass, Message::new("the ACLs match zookeeper.auth")));
     };
-    let (count, node, difference) = (wrong.len(), &example.node, &example.difference);
-    let problem = format!("ACLs that differ from zookeeper.auth: {count}; for example, {node} {difference}");
-    Ok((verdict, Message::new(problem).with_hint(hint)))
+
+    let problem = format!("others can create or replace the cluster's znode until an agent has started: {grant}");
+    let finding = Message::new(problem).with_hint("start the agent, then run check again");
+    Ok((Verdict::Warn, finding))
 }

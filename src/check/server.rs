@@ -16,7 +16,7 @@ use mysql_ha_core::model::facts::ServerFacts;
 
 /// The local server, as the agent's account sees it.
 pub(super) struct Server {
-    /// For what only one rule needs.
+    /// The connection for queries that only one rule needs.
     pub conn: LazyConnection,
     pub facts: ServerFacts,
     /// `None` if they cannot be read, which the rule `mysql-settings` reports.
@@ -41,6 +41,7 @@ impl Variables {
 pub(super) async fn read(config: &Config, report: &mut Report) -> Option<Server> {
     let target = own_target(config);
     let mut conn = LazyConnection::new(target.clone());
+
     let facts = match facts::once(&mut conn, &config.heartbeat.schema, QUERY_TIMEOUT).await {
         Ok(Reading::Facts(facts)) => *facts,
         Ok(Reading::Unsupported(why)) => {
@@ -54,9 +55,11 @@ pub(super) async fn read(config: &Config, report: &mut Report) -> Option<Server>
         Err(error) => {
             let hint = "start mysqld, or check mysql.socket, mysql.host, mysql.user and mysql.password";
             report.fail("mysql-connection", error.message(), hint);
+
             // A server that returns an error is reachable, and a missing privilege may be the cause.
             if matches!(error, MysqlError::Server { .. }) {
-                privileges::privileges(config, report, &grants::of_session(&mut conn, QUERY_TIMEOUT).await);
+                let grants = grants::of_session(&mut conn, QUERY_TIMEOUT).await;
+                privileges::privileges(config, report, &grants);
             } else {
                 report.unreachable = Some(Exit::MysqlUnreachable);
             }
@@ -67,11 +70,16 @@ pub(super) async fn read(config: &Config, report: &mut Report) -> Option<Server>
         "mysql-connection",
         format!("connected to MySQL {} at {}", facts.version, target.location()),
     );
-    let variables = variables(&mut conn)
-        .await
-        .map_err(|error| report.fail("mysql-settings", error, RUN_GRANTS))
-        .ok();
+
+    let variables = match read_variables(&mut conn).await {
+        Ok(variables) => Some(variables),
+        Err(error) => {
+            report.fail("mysql-settings", error, RUN_GRANTS);
+            None
+        }
+    };
     let grants = grants::of_session(&mut conn, QUERY_TIMEOUT).await;
+
     Some(Server {
         conn,
         facts,
@@ -80,17 +88,14 @@ pub(super) async fn read(config: &Config, report: &mut Report) -> Option<Server>
     })
 }
 
-async fn variables(conn: &mut LazyConnection) -> Result<Variables, MysqlError> {
+/// Reads the global variables, and which of them mysqld's command line sets.
+async fn read_variables(conn: &mut LazyConnection) -> Result<Variables, MysqlError> {
     let sql = "SELECT VARIABLE_NAME AS name FROM performance_schema.variables_info \
                WHERE VARIABLE_SOURCE = 'COMMAND_LINE'";
-    let command_line = conn
-        .rows(sql, QUERY_TIMEOUT)
-        .await?
-        .iter()
-        .map(|row| row.text_or_empty("name"))
-        .collect();
-    Ok(Variables {
-        global: setup::variables(conn.open(QUERY_TIMEOUT).await?, QUERY_TIMEOUT).await?,
-        command_line,
-    })
+    let rows = conn.rows(sql, QUERY_TIMEOUT).await?;
+    let command_line = rows.iter().map(|row| row.text_or_empty("name")).collect();
+
+    let connection = conn.open(QUERY_TIMEOUT).await?;
+    let global = setup::variables(connection, QUERY_TIMEOUT).await?;
+    Ok(Variables { global, command_line })
 }

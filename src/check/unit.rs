@@ -10,73 +10,79 @@ use mysql_ha_core::model::facts::ServerFacts;
 use mysql_ha_core::model::records::DurabilityMode;
 
 /// Checks that the agent can start the unit, and reports its restart policy.
-pub(super) async fn unit(config: &Config, path: &Path, report: &mut Report) {
+pub(super) async fn unit(config: &Config, config_path: &Path, report: &mut Report) {
     const RULE: &str = "service-unit";
     let Some(unit) = &config.mysql.service_unit else { return };
-    match Systemctl::default().settings(unit).await {
-        Err(why) => report.warn(
-            RULE,
-            why.context("mysql.service_unit has no effect because systemd is unavailable"),
-            "if systemd does not run mysqld, remove mysql.service_unit and start mysqld manually after fencing \
-             kills it",
-        ),
-        Ok(settings) if settings.load == "loaded" => {
-            let restart_policy = match settings.restart.as_str() {
-                "" | "no" => "no automatic restart".to_owned(),
-                restart => format!("Restart={restart}"),
-            };
-            let text = format!("{unit} is loaded ({restart_policy}); the agent starts it after a fence or clone");
-            report.pass(RULE, text);
-            drop_ins(config, path, unit, &settings, report);
+
+    let settings = match Systemctl::default().settings(unit).await {
+        Ok(settings) => settings,
+        Err(why) => {
+            let message = why.context("mysql.service_unit has no effect because systemd is unavailable");
+            let hint = "if systemd does not run mysqld, remove mysql.service_unit and start mysqld manually after \
+                fencing kills it";
+            return report.warn(RULE, message, hint);
         }
-        Ok(settings) => report.fail(
-            RULE,
-            format!("{unit} cannot be started: LoadState={}", settings.load),
-            "unmask the unit, or correct mysql.service_unit (see 'systemctl list-units --type=service')",
-        ),
+    };
+    if settings.load != "loaded" {
+        let message = format!("{unit} cannot be started: LoadState={}", settings.load);
+        let hint = "unmask the unit, or correct mysql.service_unit (see 'systemctl list-units --type=service')";
+        return report.fail(RULE, message, hint);
     }
+
+    let restart_policy = match settings.restart.as_str() {
+        "" | "no" => "no automatic restart".to_owned(),
+        restart => format!("Restart={restart}"),
+    };
+    let message = format!("{unit} is loaded ({restart_policy}); the agent starts it after a fence or clone");
+    report.pass(RULE, message);
+
+    drop_ins(config, config_path, unit, &settings, report);
 }
 
 /// Checks the `prestop` and `prestart` drop-ins, which the package does not enable. `async` mode does not need them,
 /// because no commit waits for an acknowledgement.
-fn drop_ins(config: &Config, path: &Path, unit: &str, settings: &Settings, report: &mut Report) {
+fn drop_ins(config: &Config, config_path: &Path, unit: &str, settings: &Settings, report: &mut Report) {
     if config.failover.durability != DurabilityMode::Lossless {
         return;
     }
-    let install = |event: &str| {
-        let drop_in = format!("mysql-ha-{event}.conf");
-        let unit = unit.strip_suffix(".service").unwrap_or(unit);
-        // Without `--config`, the subcommand would act on the server in the default configuration.
-        let config_hint = match path == Path::new(DEFAULT_PATH) {
-            true => String::new(),
-            false => format!(
-                " (first add '--config {}' to the command in the drop-in)",
-                path.display()
-            ),
-        };
+
+    if settings.prestop {
+        report.pass("prestop", "prestop runs before mysqld stops");
+    } else {
+        let message = "prestop is not installed: a mysqld shutdown may confirm commits that no replica has";
+        report.warn("prestop", message, &install_hint("stop", unit, config_path));
+    }
+
+    if !config.rejoin.rewind {
+        return;
+    }
+    if settings.prestart {
+        report.pass("prestart", "prestart runs before mysqld starts");
+    } else {
+        let message = "prestart is not installed: a crashed primary may need a clone";
+        report.warn("prestart", message, &install_hint("start", unit, config_path));
+    }
+}
+
+/// Returns the commands that install the drop-in for `event`, which is `start` or `stop`.
+fn install_hint(event: &str, unit: &str, config_path: &Path) -> String {
+    let drop_in = format!("mysql-ha-{event}.conf");
+    let unit = unit.strip_suffix(".service").unwrap_or(unit);
+
+    // Without `--config`, the subcommand would act on the server in the default configuration.
+    let config_hint = if config_path == Path::new(DEFAULT_PATH) {
+        String::new()
+    } else {
         format!(
-            "install -D -m 0644 /usr/share/mysql-ha-agent/{drop_in} /etc/systemd/system/{unit}.service.d/{drop_in}; \
-             systemctl daemon-reload{config_hint}"
+            " (first add '--config {}' to the command in the drop-in)",
+            config_path.display()
         )
     };
-    let mut check = |name: &'static str, event: &str, is_installed: bool, risk: &str| match is_installed {
-        true => report.pass(name, format!("{name} runs before mysqld {event}s")),
-        false => report.warn(name, format!("{name} is not installed: {risk}"), &install(event)),
-    };
-    check(
-        "prestop",
-        "stop",
-        settings.prestop,
-        "a mysqld shutdown may confirm commits that no replica has",
-    );
-    if config.rejoin.rewind {
-        check(
-            "prestart",
-            "start",
-            settings.prestart,
-            "a crashed primary may need a clone",
-        );
-    }
+
+    format!(
+        "install -D -m 0644 /usr/share/mysql-ha-agent/{drop_in} /etc/systemd/system/{unit}.service.d/{drop_in}; \
+         systemctl daemon-reload{config_hint}"
+    )
 }
 
 /// Checks that the file system records birth times. `prestart` needs them to tell incarnations apart.
@@ -85,6 +91,7 @@ pub(super) fn birth_times(config: &Config, facts: &ServerFacts, report: &mut Rep
     if config.failover.durability != DurabilityMode::Lossless || !config.rejoin.rewind {
         return;
     }
+
     // Ignore other errors: `check` may run as a different user than the agent.
     if let Err(error @ DatadirError::NoBirthTime { .. }) = datadir::file_id(Path::new(&files.temporary)) {
         report.warn(

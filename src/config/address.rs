@@ -6,6 +6,9 @@ use std::str::FromStr;
 
 use mysql_ha_core::model::message::Message;
 
+/// The longest name that DNS allows.
+const MAX_HOST_NAME_BYTES: usize = 253;
+
 /// A host name or IP address with a port. IPv6 addresses are written in brackets: `[::1]:3306`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct HostPort {
@@ -60,7 +63,8 @@ impl HostPort {
 
     /// Parses an address on the command line, which may omit the `port`.
     pub(crate) fn parse_or(text: &str, port: u16) -> Result<Self, AddressError> {
-        if text.contains(':') && !text.ends_with(']') {
+        let has_port = text.contains(':') && !text.ends_with(']');
+        if has_port {
             text.parse()
         } else {
             format!("{text}:{port}").parse()
@@ -92,33 +96,39 @@ impl FromStr for HostPort {
     type Err = AddressError;
 
     fn from_str(text: &str) -> Result<Self, AddressError> {
-        let invalid = |cause| AddressError {
+        parse_address(text).map_err(|cause| AddressError {
             address: text.to_owned(),
             cause,
-        };
-        if text.contains("//") {
-            return Err(invalid(SyntaxError::Url));
-        }
-        let (host, port) = text.rsplit_once(':').ok_or_else(|| invalid(SyntaxError::NoPort))?;
-        let bracketed = host.strip_prefix('[').and_then(|h| h.strip_suffix(']'));
-        let host = match bracketed {
-            Some(inner) if inner.parse::<Ipv6Addr>().is_ok() => inner,
-            Some(_) => return Err(invalid(SyntaxError::InvalidIpv6)),
-            None if host.contains(':') => return Err(invalid(SyntaxError::UnbracketedIpv6)),
-            None => host_name(host).map_err(invalid)?,
-        };
-        Ok(Self {
-            host: host.to_owned(),
-            port: tcp_port(port).ok_or_else(|| invalid(SyntaxError::InvalidPort))?,
         })
     }
+}
+
+/// Parses `host:port`, or `[address]:port` for IPv6.
+fn parse_address(text: &str) -> Result<HostPort, SyntaxError> {
+    if text.contains("//") {
+        return Err(SyntaxError::Url);
+    }
+    let (host, port) = text.rsplit_once(':').ok_or(SyntaxError::NoPort)?;
+
+    let in_brackets = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    let host = match in_brackets {
+        Some(address) if address.parse::<Ipv6Addr>().is_ok() => address,
+        Some(_) => return Err(SyntaxError::InvalidIpv6),
+        None if host.contains(':') => return Err(SyntaxError::UnbracketedIpv6),
+        None => host_name(host)?,
+    };
+
+    Ok(HostPort {
+        host: host.to_owned(),
+        port: tcp_port(port)?,
+    })
 }
 
 /// Checks the syntax of a host name or IPv4 address, without resolving it.
 pub(super) fn host_name(host: &str) -> Result<&str, SyntaxError> {
     if host.is_empty() {
         Err(SyntaxError::NoHost)
-    } else if host.len() > 253 {
+    } else if host.len() > MAX_HOST_NAME_BYTES {
         Err(SyntaxError::HostTooLong)
     } else if !host.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b)) {
         // `_` is not legal in host names, but container networks use it.
@@ -128,10 +138,16 @@ pub(super) fn host_name(host: &str) -> Result<&str, SyntaxError> {
     }
 }
 
-/// Accepts only digits, unlike `u16::from_str`, which accepts `+3306`.
-fn tcp_port(text: &str) -> Option<u16> {
-    let digits = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
-    digits.then(|| text.parse().ok()).flatten().filter(|port| *port != 0)
+/// Parses a port from 1 to 65535. Accepts only digits, unlike `u16::from_str`, which accepts `+3306`.
+fn tcp_port(text: &str) -> Result<u16, SyntaxError> {
+    if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err(SyntaxError::InvalidPort);
+    }
+
+    match text.parse() {
+        Ok(0) | Err(_) => Err(SyntaxError::InvalidPort),
+        Ok(port) => Ok(port),
+    }
 }
 
 #[cfg(test)]

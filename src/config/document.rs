@@ -17,6 +17,7 @@ pub(super) struct Node<'t> {
 
 /// Returns the 1-based line of `key`, which must come from a [`Node`] that was parsed from `text`.
 pub(super) fn line_of(text: &str, key: &str) -> usize {
+    // `key` is a slice of `text`, so the difference of their addresses is its position.
     let offset = key.as_ptr().addr() - text.as_ptr().addr();
     1 + text[..offset].matches('\n').count()
 }
@@ -27,6 +28,7 @@ impl<'t> Deserialize<'t> for Node<'t> {
     }
 }
 
+/// Returns a node without entries. It never fails: the `Result` is what the visitor's methods return.
 fn leaf<'t, E>(value: impl Into<Value>) -> Result<Node<'t>, E> {
     Ok(Node {
         value: value.into(),

@@ -54,16 +54,21 @@ impl ConfigErrors {
 impl fmt::Display for ConfigErrors {
     /// Writes one line per error: `agent.yaml:12: failover.durability: <problem>; hint: <fix>`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let describe = |error: &ConfigError| {
-            let line = error.line.map(|line| format!(":{line}")).unwrap_or_default();
-            let key = if error.key.is_empty() {
-                String::new()
-            } else {
-                format!(": {}", error.key)
-            };
-            format!("{}{line}{key}: {}", self.file, error.message)
-        };
-        f.write_str(&self.errors.iter().map(describe).collect::<Vec<_>>().join("\n"))
+        for (position, error) in self.errors.iter().enumerate() {
+            if position > 0 {
+                f.write_str("\n")?;
+            }
+
+            f.write_str(&self.file)?;
+            if let Some(line) = error.line {
+                write!(f, ":{line}")?;
+            }
+            if !error.key.is_empty() {
+                write!(f, ": {}", error.key)?;
+            }
+            write!(f, ": {}", error.message)?;
+        }
+        Ok(())
     }
 }
 

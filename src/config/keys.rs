@@ -4,24 +4,32 @@
 
 use serde_yaml::{Mapping, Value};
 
-use super::secret::{FORMS, form_of};
+use super::secret::{Form, form_of};
 use super::sections::Config;
 
 /// Returns every key with its value, which is null if the key is unset. Secrets are masked.
 pub(crate) fn entries(config: &Config) -> Vec<(String, Value)> {
-    let (mut entries, secrets) = (Vec::new(), config.secrets());
-    for (key, value) in flatten(
-        "",
-        serde_yaml::to_value(config).expect("a configuration was read from YAML"),
-    ) {
-        if form_of(&key).is_some() {
-            for key in FORMS.map(|form| format!("{key}{form}")) {
-                let shown = secrets.get(&key).map_or(Value::Null, |secret| secret.masked().into());
-                entries.push((key, shown));
+    let tree = serde_yaml::to_value(config).expect("a configuration was read from YAML");
+    let secrets = config.secrets();
+
+    let mut entries = Vec::new();
+    for (key, value) in flatten("", tree) {
+        let is_secret = form_of(&key).is_some();
+        let is_unset = value.as_str() == Some("") || value.as_sequence().is_some_and(Vec::is_empty);
+
+        if is_secret {
+            // One field stands for three keys, such as `password`, `password_file` and `password_env`.
+            for form in Form::ALL {
+                let form_key = form.key(&key);
+                let shown = secrets
+                    .get(&form_key)
+                    .map_or(Value::Null, |secret| secret.masked().into());
+                entries.push((form_key, shown));
             }
+        } else if is_unset {
+            entries.push((key, Value::Null));
         } else {
-            let is_unset = value.as_str() == Some("") || value.as_sequence().is_some_and(Vec::is_empty);
-            entries.push((key, if is_unset { Value::Null } else { value }));
+            entries.push((key, value));
         }
     }
     entries
@@ -32,11 +40,14 @@ pub(crate) fn flatten(key: &str, value: Value) -> Vec<(String, Value)> {
     let Value::Mapping(children) = value else {
         return vec![(key.to_owned(), value)];
     };
-    let below = |name: Value| format!("{key}.{}", name.as_str().unwrap_or_default());
-    children
-        .into_iter()
-        .flat_map(|(name, child)| flatten(below(name).trim_start_matches('.'), child))
-        .collect()
+
+    let mut entries = Vec::new();
+    for (name, child) in children {
+        let child_key = format!("{key}.{}", name.as_str().unwrap_or_default());
+        // At the top level `key` is empty, which leaves a leading dot.
+        entries.extend(flatten(child_key.trim_start_matches('.'), child));
+    }
+    entries
 }
 
 /// Returns all keys, in the order of `agent.yaml.example`.
@@ -54,10 +65,16 @@ pub(crate) fn insert(map: &mut Mapping, key: &str, value: Value) {
         map.insert(key.into(), value);
         return;
     };
-    match map.entry(section.into()).or_insert_with(|| Mapping::new().into()) {
+
+    let child = map.entry(section.into()).or_insert_with(|| Mapping::new().into());
+    let Value::Mapping(child) = child else {
+        return;
+    };
+
+    if section == "tags" {
         // Tag names can contain dots.
-        Value::Mapping(tags) if section == "tags" => drop(tags.insert(rest.into(), value)),
-        Value::Mapping(child) => insert(child, rest, value),
-        _ => {}
+        child.insert(rest.into(), value);
+    } else {
+        insert(child, rest, value);
     }
 }

@@ -42,6 +42,13 @@ use secret::Environment;
 /// The default for `--config`.
 pub const DEFAULT_PATH: &str = "/etc/mysql-ha-agent/agent.yaml";
 
+const BYTE_ORDER_MARK: char = '\u{feff}';
+
+/// The shortest request timeout for the ZooKeeper ensemble of a linked cluster.
+const MIN_REMOTE_OP_TIMEOUT: Duration = Duration::from_secs(2);
+/// The session timeout for that ensemble, as a multiple of the request timeout.
+const REMOTE_SESSION_FACTOR: u32 = 5;
+
 /// Reads the file at `path`.
 ///
 /// # Errors
@@ -56,19 +63,13 @@ pub fn load(path: &Path) -> Result<Config, ConfigErrors> {
 /// See [`load`].
 pub fn load_as(path: &Path, program: Program) -> Result<Config, ConfigErrors> {
     let file = path.display().to_string();
-    match std::fs::read_to_string(path) {
-        Ok(text) => read(&text, &file, &|name| std::env::var(name).ok(), program),
-        Err(e) => {
-            let hint = "run 'mysql-ha-agent init' or copy agent.yaml.example; if the file exists, check its \
-                permissions and --config";
-            Err(ConfigErrors::of_file(
-                &file,
-                None,
-                &format!("cannot be read: {e}"),
-                hint,
-            ))
-        }
-    }
+    let text = std::fs::read_to_string(path).map_err(|error| {
+        let hint = "run 'mysql-ha-agent init' or copy agent.yaml.example; if the file exists, check its \
+            permissions and --config";
+        ConfigErrors::of_file(&file, None, &format!("cannot be read: {error}"), hint)
+    })?;
+
+    read(&text, &file, &|name| std::env::var(name).ok(), program)
 }
 
 /// Parses `text`. Errors refer to it as `file_name`, and `env` looks up environment variables.
@@ -81,24 +82,11 @@ pub fn parse(text: &str, file_name: &str, env: &dyn Fn(&str) -> Option<String>) 
     read(text, file_name, env, Program::Agent)
 }
 
+/// Parses `text`, and validates it for `program`.
 fn read(text: &str, file_name: &str, env: Environment<'_>, program: Program) -> Result<Config, ConfigErrors> {
-    let text = text.trim_start_matches('\u{feff}');
-    let root: Node<'_> = serde_yaml::from_str(text).map_err(|error| {
-        // Serde quotes a value that does not fit its tag. That may be a password.
-        let message = error.to_string();
-        let what = if message.contains("string \"") {
-            "a value does not match its `!!` tag"
-        } else {
-            &message
-        };
-        let hint = "check this line and the previous one for tabs or a missing colon or quote";
-        ConfigErrors::of_file(
-            file_name,
-            error.location().map(|at| at.line()),
-            &format!("invalid YAML: {what}"),
-            hint,
-        )
-    })?;
+    let text = text.trim_start_matches(BYTE_ORDER_MARK);
+    let root: Node<'_> = serde_yaml::from_str(text).map_err(|error| syntax_error(file_name, &error))?;
+
     let hint = "copy agent.yaml.example and edit it";
     if root.value.is_null() {
         return Err(ConfigErrors::of_file(file_name, None, "is empty: no key is set", hint));
@@ -107,6 +95,7 @@ fn read(text: &str, file_name: &str, env: Environment<'_>, program: Program) -> 
         let what = format!("expected a mapping, found {}", value::kind(&root.value));
         return Err(ConfigErrors::of_file(file_name, Some(1), &what, hint));
     }
+
     let (mut reader, mut config) = Reader::read(text, &root, env);
     validate::validate(&mut config, &mut reader, program);
     if reader.errors.is_empty() {
@@ -114,6 +103,22 @@ fn read(text: &str, file_name: &str, env: Environment<'_>, program: Program) -> 
     } else {
         Err(ConfigErrors::new(file_name, reader.errors))
     }
+}
+
+/// Describes invalid YAML without revealing a value.
+fn syntax_error(file_name: &str, error: &serde_yaml::Error) -> ConfigErrors {
+    // Serde quotes a value that does not fit its tag. That may be a password.
+    let message = error.to_string();
+    let quotes_a_value = message.contains("string \"");
+    let what = if quotes_a_value {
+        "a value does not match its `!!` tag"
+    } else {
+        &message
+    };
+
+    let line = error.location().map(|location| location.line());
+    let hint = "check this line and the previous one for tabs or a missing colon or quote";
+    ConfigErrors::of_file(file_name, line, &format!("invalid YAML: {what}"), hint)
 }
 
 impl Config {
@@ -140,9 +145,10 @@ impl Config {
         let mut other = self.clone();
         other.cluster = name.to_owned();
         other.zookeeper.hosts = hosts.iter().filter_map(|host| host.parse().ok()).collect();
-        // It is further away than our own ensemble, and no lease depends on the session.
-        other.zookeeper.op_timeout = self.zookeeper.op_timeout.max(Duration::from_secs(2));
-        other.zookeeper.session_timeout = other.zookeeper.op_timeout * 5;
+
+        // That ensemble is further away than ours, and no lease depends on the session.
+        other.zookeeper.op_timeout = self.zookeeper.op_timeout.max(MIN_REMOTE_OP_TIMEOUT);
+        other.zookeeper.session_timeout = other.zookeeper.op_timeout * REMOTE_SESSION_FACTOR;
         other
     }
 
@@ -184,8 +190,10 @@ impl Config {
     /// Returns the masked configuration as a tree, for `--json`.
     pub fn masked(&self) -> impl serde::Serialize + use<> {
         let mut root = serde_yaml::Mapping::new();
-        for (key, value) in keys::entries(self).into_iter().filter(|(_, value)| !value.is_null()) {
-            keys::insert(&mut root, &key, value);
+        for (key, value) in keys::entries(self) {
+            if !value.is_null() {
+                keys::insert(&mut root, &key, value);
+            }
         }
         root
     }

@@ -16,11 +16,17 @@ use super::sections::Config;
 use super::value::{ensure, invalid, kind, message_of};
 use mysql_ha_core::model::message::Message;
 
+/// A suggested key may differ from an unknown one by one typo for every this many characters.
+const CHARS_PER_TYPO: usize = 3;
+/// The most typos by which a suggested key may differ.
+const MAX_TYPOS: usize = 3;
+
 /// What the file contains, and its errors so far.
 pub(super) struct Reader<'t> {
     text: &'t str,
     env: Environment<'t>,
-    keys: Vec<String>,
+    /// Every key that a file may contain.
+    known_keys: Vec<String>,
     /// The line of each key and section in the file.
     lines: BTreeMap<String, usize>,
     /// The valid keys, except for passwords.
@@ -33,17 +39,17 @@ pub(super) struct Reader<'t> {
 impl<'t> Reader<'t> {
     /// Reads `root`, which was parsed from `text`. In the configuration, missing and invalid keys have their defaults.
     pub(super) fn read(text: &'t str, root: &Node<'_>, env: Environment<'t>) -> (Self, Config) {
-        let (lines, accepted, secrets, errors) = (BTreeMap::new(), Mapping::new(), BTreeMap::new(), Vec::new());
         let mut reader = Self {
             text,
             env,
-            keys: keys::all(),
-            lines,
-            accepted,
-            secrets,
-            errors,
+            known_keys: keys::all(),
+            lines: BTreeMap::new(),
+            accepted: Mapping::new(),
+            secrets: BTreeMap::new(),
+            errors: Vec::new(),
         };
-        reader.section("", root);
+        reader.read_section("", root);
+
         let config = serde_yaml::from_value(reader.accepted.clone().into()).expect("each key was accepted");
         (reader, config)
     }
@@ -60,57 +66,86 @@ impl<'t> Reader<'t> {
 
     /// Records an error at the key's line, or at its section's line if the key is missing.
     pub(super) fn error(&mut self, path: &str, what: impl Display, hint: impl Display) {
-        let mut places = std::iter::successors(Some(path), |place| place.rsplit_once('.').map(|(section, _)| section));
-        let line = places.find_map(|place| self.lines.get(place).copied()).unwrap_or(1);
+        let message = Message::new(what.to_string()).with_hint(hint.to_string());
+        self.error_at(self.nearest_line(path), path.to_owned(), message);
+    }
+
+    fn error_at(&mut self, line: usize, key: String, message: Message) {
         self.errors.push(ConfigError {
             line: Some(line),
-            key: path.into(),
-            message: Message::new(what.to_string()).with_hint(hint.to_string()),
+            key,
+            message,
         });
     }
 
-    /// Reads one level: `prefix` is empty or ends with a dot.
-    fn section(&mut self, prefix: &str, section: &Node<'_>) {
+    /// Returns the line of a key, or else that of the innermost section around it that the file has, or else 1.
+    fn nearest_line(&self, path: &str) -> usize {
+        if let Some(line) = self.lines.get(path) {
+            return *line;
+        }
+
+        match path.rsplit_once('.') {
+            Some((section, _)) => self.nearest_line(section),
+            None => 1,
+        }
+    }
+
+    /// Reads the entries of a section, and records their errors. `prefix` is empty or ends with a dot.
+    fn read_section(&mut self, prefix: &str, section: &Node<'_>) {
         for (name, node) in &section.entries {
-            let (mut path, line) = (format!("{prefix}{name}"), line_of(self.text, name));
-            let result = if prefix != "tags." && !self.names_below(prefix).contains(name) {
-                // In `{password: a,b}` and `{password:a}`, part of the password is a key without a value.
-                if node.value.is_null() && self.names_below(prefix).contains(&"password") {
-                    path = format!("{prefix}***");
-                }
-                invalid("unknown key", &self.did_you_mean(prefix, name))
-            } else if let Some(first) = self.lines.insert(path.clone(), line) {
-                // YAML parsers disagree on which duplicate wins.
-                invalid(format!("is already set on line {first}"), "remove one of them")
-            } else {
-                self.entry(&path, node)
-            };
-            if let Err(message) = result {
-                self.errors.push(ConfigError {
-                    line: Some(line),
-                    key: path,
-                    message,
-                });
+            let line = line_of(self.text, name);
+
+            let is_known = prefix == "tags." || self.names_below(prefix).contains(name);
+            if !is_known {
+                self.reject_unknown_key(line, prefix, name, &node.value);
+                continue;
+            }
+
+            // Duplicates are an error, because YAML parsers disagree on which one wins.
+            let path = format!("{prefix}{name}");
+            if let Some(earlier_line) = self.lines.insert(path.clone(), line) {
+                let problem = Message::new(format!("is already set on line {earlier_line}"));
+                self.error_at(line, path, problem.with_hint("remove one of them"));
+                continue;
+            }
+
+            if let Err(message) = self.read_entry(&path, node) {
+                self.error_at(line, path, message);
             }
         }
     }
 
-    /// Reads a known key or section.
-    fn entry(&mut self, path: &str, node: &Node<'_>) -> Result<(), Message> {
-        let (prefix, value) = (format!("{path}."), &node.value);
-        let names = self.names_below(&prefix).join(", ");
-        if !names.is_empty() {
+    /// Records an error for an unknown key. Masks its name if that could be part of a password.
+    fn reject_unknown_key(&mut self, line: usize, prefix: &str, name: &str, value: &Value) {
+        // In `{password: a,b}` and `{password:a}`, part of the password is a key without a value.
+        let may_be_password = value.is_null() && self.names_below(prefix).contains(&"password");
+        let path = if may_be_password {
+            format!("{prefix}***")
+        } else {
+            format!("{prefix}{name}")
+        };
+
+        let message = Message::new("unknown key").with_hint(self.did_you_mean(prefix, name));
+        self.error_at(line, path, message);
+    }
+
+    /// Reads a known section, password or ordinary key.
+    fn read_entry(&mut self, path: &str, node: &Node<'_>) -> Result<(), Message> {
+        let value = &node.value;
+        let prefix = format!("{path}.");
+        let child_names = self.names_below(&prefix);
+        let is_section = !child_names.is_empty();
+
+        if is_section {
             // A section is null if all its keys are commented out.
-            let what = format!("expected a mapping, found {}", kind(value));
-            ensure(
-                value.is_mapping() || value.is_null(),
-                what,
-                &format!("indent its keys below it: {names}"),
-            )?;
-            self.section(&prefix, node);
+            if !value.is_mapping() && !value.is_null() {
+                let hint = format!("indent its keys below it: {}", child_names.join(", "));
+                return invalid(format!("expected a mapping, found {}", kind(value)), &hint);
+            }
+            self.read_section(&prefix, node);
         } else if let Some(form) = secret::form_of(path) {
-            self.secrets
-                .insert(path.to_owned(), secret::read(form, value, self.env)?);
+            let secret = secret::read(form, value, self.env)?;
+            self.secrets.insert(path.to_owned(), secret);
         } else {
             try_key(path, value)?;
             keys::insert(&mut self.accepted, path, value.clone());
@@ -121,7 +156,7 @@ impl<'t> Reader<'t> {
     /// Returns the valid names directly below `prefix`.
     fn names_below(&self, prefix: &str) -> Vec<&str> {
         let mut names: Vec<&str> = self
-            .keys
+            .known_keys
             .iter()
             .filter_map(|key| key.strip_prefix(prefix)?.split('.').next())
             .collect();
@@ -132,36 +167,49 @@ impl<'t> Reader<'t> {
     /// Returns a hint for an unknown key: a similar sibling, the same name in another section, or all valid siblings.
     fn did_you_mean(&self, prefix: &str, name: &str) -> String {
         let siblings = self.names_below(prefix);
-        if name
-            .split_once('.')
-            .is_some_and(|(section, _)| siblings.contains(&section))
+        if let Some((section, _)) = name.split_once('.')
+            && siblings.contains(&section)
         {
             return format!("write `{prefix}{name}` as nested YAML keys");
         }
-        let plain = name.to_lowercase().replace(['-', ' '], "_");
-        let distance = |candidate: &str| strsim::damerau_levenshtein(&plain, candidate);
-        let near = |candidate: &str| distance(candidate) <= (candidate.len() / 3).clamp(1, 3);
-        if let Some(sibling) = siblings.iter().filter(|s| near(s)).min_by_key(|s| distance(s)) {
+
+        let normalized = name.to_lowercase().replace(['-', ' '], "_");
+        if let Some(sibling) = most_similar(&normalized, &siblings) {
             return format!("did you mean `{prefix}{sibling}`?");
         }
-        match self
-            .keys
+
+        let in_other_section = self
+            .known_keys
             .iter()
-            .find(|key| key.rsplit('.').next() == Some(plain.as_str()))
-        {
+            .find(|key| key.rsplit('.').next() == Some(normalized.as_str()));
+        match in_other_section {
             Some(key) => format!("did you mean `{key}`?"),
             None => format!("remove the key; valid keys here are {}", siblings.join(", ")),
         }
     }
 }
 
-/// Deserializes a configuration that has only this key.
+/// Returns the candidate that is the fewest typos away from `name`, or `None` if none is close enough.
+fn most_similar<'a>(name: &str, candidates: &[&'a str]) -> Option<&'a str> {
+    let typos = |candidate: &str| strsim::damerau_levenshtein(name, candidate);
+
+    candidates
+        .iter()
+        .copied()
+        .filter(|candidate| {
+            let allowed_typos = (candidate.len() / CHARS_PER_TYPO).clamp(1, MAX_TYPOS);
+            typos(candidate) <= allowed_typos
+        })
+        .min_by_key(|candidate| typos(candidate))
+}
+
+/// Checks the value of one key, by deserializing a configuration that has only this key.
 fn try_key(path: &str, value: &Value) -> Result<(), Message> {
     // Serde would take an optional key without a value as unset.
     ensure(!value.is_null(), "has no value", "set a value, or remove the line")?;
+
     let mut tree = Mapping::new();
     keys::insert(&mut tree, path, value.clone());
-    serde_yaml::from_value::<Config>(tree.into())
-        .map(drop)
-        .map_err(message_of)
+    serde_yaml::from_value::<Config>(tree.into()).map_err(message_of)?;
+    Ok(())
 }

@@ -20,7 +20,9 @@ impl Config {
     /// Returns this configuration with the reloadable keys taken from `new`. `agent.yaml.example` marks them.
     pub fn reloaded(&self, new: &Config) -> Config {
         let is_rotation = self.rotation() != new.rotation() && self.users() == new.users();
-        let (mut next, new) = (self.clone(), new.clone());
+        let new = new.clone();
+
+        let mut next = self.clone();
         next.mysql.tls.extra_names = new.mysql.tls.extra_names;
         next.failover.durability = new.failover.durability;
         next.failover.sync_replicas = new.failover.sync_replicas;
@@ -36,6 +38,7 @@ impl Config {
         next.hooks = new.hooks;
         next.http = new.http;
         next.tags = new.tags;
+
         // These change together, and only after `rotate` has tested them. A password must stay with its user.
         if is_rotation {
             next.rotation = new.rotation;
@@ -67,15 +70,23 @@ impl Config {
     }
 }
 
+/// Returns the keys whose values differ, sorted. Ignores a key whose value is detected in both configurations.
 fn changed_keys(old: &Config, new: &Config) -> Vec<String> {
-    let [before, after]: [BTreeMap<String, Value>; 2] = [old, new].map(|it| keys::entries(it).into_iter().collect());
-    let (old_secrets, new_secrets) = (old.secrets(), new.secrets());
-    let differs = |key: &&String| before.get(*key) != after.get(*key) || old_secrets.get(*key) != new_secrets.get(*key);
-    let is_detected = |key: &String| old.detected.contains(key) && new.detected.contains(key);
-    let all: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
-    all.into_iter()
-        .filter(differs)
-        .filter(|key| !is_detected(key))
-        .cloned()
-        .collect()
+    let old_values: BTreeMap<String, Value> = keys::entries(old).into_iter().collect();
+    let new_values: BTreeMap<String, Value> = keys::entries(new).into_iter().collect();
+    let all_keys: BTreeSet<&String> = old_values.keys().chain(new_values.keys()).collect();
+
+    // Secrets are masked in those values, so they are compared separately.
+    let old_secrets = old.secrets();
+    let new_secrets = new.secrets();
+
+    let mut changed = Vec::new();
+    for key in all_keys {
+        let differs = old_values.get(key) != new_values.get(key) || old_secrets.get(key) != new_secrets.get(key);
+        let is_detected = old.detected.contains(key) && new.detected.contains(key);
+        if differs && !is_detected {
+            changed.push(key.clone());
+        }
+    }
+    changed
 }

@@ -8,8 +8,13 @@ use serde::{Deserialize, Deserializer};
 use serde_yaml::Value;
 
 use super::address::host_name;
-use super::value::{checked, choice, ensure, text};
+use super::value::{checked, choice, ensure, invalid, text};
 use mysql_ha_core::model::message::Message;
+
+/// The longest name of a cluster, an agent, a tag or a schema.
+const MAX_NAME_CHARS: usize = 64;
+/// MySQL's limit for a user name.
+const MAX_USER_CHARS: usize = 32;
 
 const NAME_HINT: &str = "use 1 to 64 letters, digits, `.`, `_` or `-`";
 
@@ -21,20 +26,23 @@ fn string<'de, D: Deserializer<'de>, T: DeserializeOwned>(
     hint: &str,
 ) -> Result<T, D::Error> {
     checked(input, |value| {
-        text(value).and_then(|text| ensure(is_valid(text), format!("`{text}` {why}"), hint))
+        let text = text(value)?;
+        ensure(is_valid(text), format!("`{text}` {why}"), hint)
     })
 }
 
-/// Accepts 1 to 64 letters, digits and `others`.
-fn is_word(text: &str, others: &str) -> bool {
-    (1..=64).contains(&text.len()) && text.chars().all(|c| c.is_ascii_alphanumeric() || others.contains(c))
+/// Returns whether `text` has 1 to 64 characters, each of which is a letter, a digit or in `punctuation`.
+fn is_word(text: &str, punctuation: &str) -> bool {
+    let is_allowed = |character: char| character.is_ascii_alphanumeric() || punctuation.contains(character);
+    (1..=MAX_NAME_CHARS).contains(&text.len()) && text.chars().all(is_allowed)
 }
 
-/// Names appear in ZooKeeper paths and file names, where `.` and `..` are special.
+/// Returns whether `text` is a valid name. Names appear in ZooKeeper and file paths, where `.` and `..` are special.
 pub(super) fn is_name(text: &str) -> bool {
     is_word(text, "._-") && text != "." && text != ".."
 }
 
+/// Deserializes any non-empty string.
 pub(super) fn any<'de, D: Deserializer<'de>, T: DeserializeOwned>(input: D) -> Result<T, D::Error> {
     checked(input, |value| text(value).map(|_| ()))
 }
@@ -53,34 +61,50 @@ pub(super) fn name<'de, D: Deserializer<'de>, T: DeserializeOwned>(input: D) -> 
     string(input, is_name, "is not a valid agent name", NAME_HINT)
 }
 
+/// Deserializes `tags`, which maps valid names to non-empty strings.
 pub(super) fn tags<'de, D: Deserializer<'de>>(input: D) -> Result<BTreeMap<String, String>, D::Error> {
-    let tag = |(name, value): (String, Value)| -> Result<(String, String), Message> {
-        ensure(is_name(&name), format!("`{name}` is not a valid tag name"), NAME_HINT)?;
-        Ok((name, text(&value)?.to_owned()))
-    };
-    let tags = BTreeMap::<String, Value>::deserialize(input)?;
-    tags.into_iter()
-        .map(|entry| tag(entry).map_err(D::Error::custom))
-        .collect()
+    let mut tags = BTreeMap::new();
+    for (name, value) in BTreeMap::<String, Value>::deserialize(input)? {
+        if !is_name(&name) {
+            let problem = Message::new(format!("`{name}` is not a valid tag name"));
+            return Err(D::Error::custom(problem.with_hint(NAME_HINT)));
+        }
+
+        let value = text(&value).map_err(D::Error::custom)?;
+        tags.insert(name, value.to_owned());
+    }
+    Ok(tags)
 }
 
+/// Deserializes `zookeeper.root`, which is an absolute path outside `/zookeeper`.
 pub(super) fn root<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
     checked(input, |value| {
         let path = text(value)?;
-        let is_node = |name: &str| !["", ".", ".."].contains(&name) && !name.contains(char::is_control);
-        let valid = path == "/"
-            || path
-                .strip_prefix('/')
-                .is_some_and(|nodes| nodes.split('/').all(is_node));
-        let hint = "use an absolute path without a trailing slash, such as /mysql-ha";
-        ensure(valid, format!("`{path}` is not a valid ZooKeeper path"), hint)?;
-        let hint = "choose another parent, for example /mysql-ha";
-        ensure(
-            path.split('/').nth(1) != Some("zookeeper"),
-            format!("`{path}` is reserved by ZooKeeper"),
-            hint,
-        )
+        if !is_znode_path(path) {
+            let hint = "use an absolute path without a trailing slash, such as /mysql-ha";
+            return invalid(format!("`{path}` is not a valid ZooKeeper path"), hint);
+        }
+
+        let top_node = path.split('/').nth(1);
+        if top_node == Some("zookeeper") {
+            let hint = "choose another parent, for example /mysql-ha";
+            return invalid(format!("`{path}` is reserved by ZooKeeper"), hint);
+        }
+        Ok(())
     })
+}
+
+/// Returns whether `path` is an absolute ZooKeeper path. Only the root may end with a slash.
+fn is_znode_path(path: &str) -> bool {
+    if path == "/" {
+        return true;
+    }
+    let Some(nodes) = path.strip_prefix('/') else {
+        return false;
+    };
+
+    let is_node_name = |name: &str| !["", ".", ".."].contains(&name) && !name.contains(char::is_control);
+    nodes.split('/').all(is_node_name)
 }
 
 pub(super) fn path<'de, D: Deserializer<'de>, T: DeserializeOwned>(input: D) -> Result<T, D::Error> {
@@ -103,7 +127,7 @@ pub(super) fn host<'de, D: Deserializer<'de>>(input: D) -> Result<Option<String>
 }
 
 pub(super) fn user<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
-    let is_valid = |text: &str| text.chars().count() <= 32;
+    let is_valid = |text: &str| text.chars().count() <= MAX_USER_CHARS;
     string(
         input,
         is_valid,
@@ -112,7 +136,7 @@ pub(super) fn user<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Err
     )
 }
 
-/// The schema name appears unquoted in SQL statements.
+/// Deserializes a schema name that is safe to use unquoted in SQL statements.
 pub(super) fn schema<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
     let is_valid = |text: &str| is_word(text, "_$") && !text.bytes().all(|b| b.is_ascii_digit());
     let hint = "use 1 to 64 letters, digits, `_` or `$`, with at least one non-digit";
@@ -141,7 +165,7 @@ pub(super) fn policy<'de, D: Deserializer<'de>, T: DeserializeOwned>(input: D) -
     choice(input, &["auto", "clone", "manual"])
 }
 
-/// Omits `reconnected`, which only an agent can report.
+/// Deserializes `rotation.stage`. Rejects `reconnected`, which only an agent can report.
 pub(super) fn stage<'de, D: Deserializer<'de>, T: DeserializeOwned>(input: D) -> Result<T, D::Error> {
     choice(input, &["prepared", "switching", "finished"])
 }

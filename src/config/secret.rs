@@ -5,11 +5,30 @@ use std::fmt;
 use serde::{Serialize, Serializer};
 use serde_yaml::Value;
 
-use super::value::{ensure, invalid, kind, text};
+use super::value::{invalid, kind, text};
 use mysql_ha_core::model::message::Message;
 
-/// Key suffixes for the three forms of a secret.
-pub(super) const FORMS: [&str; 3] = ["", "_file", "_env"];
+/// The ways in which the file can give a secret. Each has its own key.
+#[derive(Clone, Copy)]
+pub(super) enum Form {
+    Inline,
+    File,
+    Environment,
+}
+
+impl Form {
+    pub(super) const ALL: [Self; 3] = [Self::Inline, Self::File, Self::Environment];
+
+    /// Returns the key that gives the secret `field` in this form, such as `mysql.password_file`.
+    pub(super) fn key(self, field: &str) -> String {
+        let suffix = match self {
+            Self::Inline => "",
+            Self::File => "_file",
+            Self::Environment => "_env",
+        };
+        format!("{field}{suffix}")
+    }
+}
 
 /// Looks up an environment variable.
 pub(super) type Environment<'e> = &'e dyn Fn(&str) -> Option<String>;
@@ -48,12 +67,16 @@ impl Secret {
 
     /// Returns the key that gives this secret: `field` with the suffix of its form. `None` for the placeholder.
     pub(super) fn key(&self, field: &str) -> Option<String> {
+        if self.text.is_empty() {
+            return None;
+        }
+
         let form = match self.origin {
-            SecretOrigin::Inline => "",
-            SecretOrigin::File(_) => "_file",
-            SecretOrigin::Environment(_) => "_env",
+            SecretOrigin::Inline => Form::Inline,
+            SecretOrigin::File(_) => Form::File,
+            SecretOrigin::Environment(_) => Form::Environment,
         };
-        (!self.text.is_empty()).then(|| format!("{field}{form}"))
+        Some(form.key(field))
     }
 
     /// Returns `***`, or the name of the file or variable.
@@ -65,54 +88,57 @@ impl Secret {
     }
 }
 
-/// Returns which of the [`FORMS`] a key is, or `None` if it is not a secret. A secret's field is named `…password`.
-pub(super) fn form_of(key: &str) -> Option<&'static str> {
-    FORMS
-        .into_iter()
-        .find(|form| key.ends_with(&format!("password{form}")) && !key.starts_with("tags."))
+/// Returns the form in which `key` gives a secret, or `None` for other keys. A secret's field is named `…password`.
+pub(super) fn form_of(key: &str) -> Option<Form> {
+    if key.starts_with("tags.") {
+        return None;
+    }
+    Form::ALL.into_iter().find(|form| key.ends_with(&form.key("password")))
 }
 
-/// Reads a secret in one of the [`FORMS`]. The error never contains it.
-pub(super) fn read(form: &str, value: &Value, env: Environment<'_>) -> Result<Secret, Message> {
-    match (form, value) {
-        ("_file", _) => {
-            let path = text(value)?;
-            let hint = "create the file, readable only by the agent's user";
-            let content =
-                std::fs::read_to_string(path).or_else(|e| invalid(format!("`{path}` cannot be read: {e}"), hint))?;
-            let secret = content.strip_suffix('\n').unwrap_or(&content);
-            let secret = secret.strip_suffix('\r').unwrap_or(secret);
-            ensure(
-                !secret.is_empty(),
-                format!("`{path}` is empty"),
-                "put the password in the file",
-            )?;
-            Ok(Secret::new(secret.to_owned(), SecretOrigin::File(path.to_owned())))
-        }
-        ("_env", _) => {
-            let name = text(value)?;
-            let secret = env(name).unwrap_or_default();
-            let hint = "set it for the service (systemd: EnvironmentFile=), or use the _file form";
-            ensure(
-                !secret.is_empty(),
-                format!("the environment variable `{name}` is not set or empty"),
-                hint,
-            )?;
-            Ok(Secret::new(secret, SecretOrigin::Environment(name.to_owned())))
-        }
-        (_, Value::String(secret)) => {
-            ensure(
-                !secret.is_empty(),
-                "is empty",
-                "set the password, or use the _file or _env form",
-            )?;
-            Ok(Secret::new(secret.clone(), SecretOrigin::Inline))
-        }
-        _ => invalid(
-            format!("expected a string, found {}", kind(value)),
-            "put the value in quotes",
-        ),
+/// Reads the secret that `value` gives in this `form`. The error never contains the secret.
+pub(super) fn read(form: Form, value: &Value, env: Environment<'_>) -> Result<Secret, Message> {
+    match form {
+        Form::Inline => read_inline(value),
+        Form::File => read_file(text(value)?),
+        Form::Environment => read_variable(text(value)?, env),
     }
+}
+
+fn read_inline(value: &Value) -> Result<Secret, Message> {
+    let Value::String(secret) = value else {
+        let problem = format!("expected a string, found {}", kind(value));
+        return invalid(problem, "put the value in quotes");
+    };
+
+    if secret.is_empty() {
+        return invalid("is empty", "set the password, or use the _file or _env form");
+    }
+    Ok(Secret::new(secret.clone(), SecretOrigin::Inline))
+}
+
+/// Reads a secret from a file, without its last line break.
+fn read_file(path: &str) -> Result<Secret, Message> {
+    let content = std::fs::read_to_string(path).map_err(|error| {
+        Message::new(format!("`{path}` cannot be read: {error}"))
+            .with_hint("create the file, readable only by the agent's user")
+    })?;
+
+    let secret = content.strip_suffix('\n').unwrap_or(&content);
+    let secret = secret.strip_suffix('\r').unwrap_or(secret);
+    if secret.is_empty() {
+        return invalid(format!("`{path}` is empty"), "put the password in the file");
+    }
+    Ok(Secret::new(secret.to_owned(), SecretOrigin::File(path.to_owned())))
+}
+
+fn read_variable(name: &str, env: Environment<'_>) -> Result<Secret, Message> {
+    let secret = env(name).unwrap_or_default();
+    if secret.is_empty() {
+        let hint = "set it for the service (systemd: EnvironmentFile=), or use the _file form";
+        return invalid(format!("the environment variable `{name}` is not set or empty"), hint);
+    }
+    Ok(Secret::new(secret, SecretOrigin::Environment(name.to_owned())))
 }
 
 impl Serialize for Secret {

@@ -22,6 +22,7 @@ pub(crate) use mysql_ha_core::model::records::Mode;
 use mysql_ha_core::model::records::{DurabilityMode, Rotation, Stage};
 pub(crate) use mysql_ha_core::model::rejoin::Policy as RejoinPolicy;
 
+// Limits for durations, in milliseconds.
 const MINUTE: u64 = 60_000;
 const FIVE_MINUTES: u64 = 5 * MINUTE;
 const TEN_MINUTES: u64 = 10 * MINUTE;
@@ -73,7 +74,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// Returns this host's progress in the last rotation of secrets.
+    /// Returns this host's progress in the last rotation of secrets, or `None` if the file records no rotation.
     pub fn rotation(&self) -> Option<Rotation> {
         Some(Rotation {
             id: self.rotation.id.clone()?,
@@ -92,9 +93,16 @@ impl Config {
             ("mysql.password", Some(&self.mysql.password)),
             ("mysql.replication.password", Some(&self.mysql.replication.password)),
         ];
-        all.into_iter()
-            .filter_map(|(key, secret)| Some((secret?.key(key)?, secret?)))
-            .collect()
+
+        let mut secrets = BTreeMap::new();
+        for (field, secret) in all {
+            if let Some(secret) = secret
+                && let Some(key) = secret.key(field)
+            {
+                secrets.insert(key, secret);
+            }
+        }
+        secrets
     }
 }
 
@@ -180,6 +188,7 @@ pub struct Tls {
 }
 
 impl Tls {
+    /// Returns these settings if a CA is set, which is what enables TLS.
     fn if_enabled(&self) -> Option<&Self> {
         (!self.ca_file.as_os_str().is_empty()).then_some(self)
     }
@@ -232,10 +241,12 @@ pub struct Mysql {
 impl Mysql {
     /// Returns how the agent reaches its own server.
     pub fn endpoint(&self) -> Endpoint {
-        match self.host.clone().zip(self.port) {
-            Some((host, port)) => Endpoint::Tcp(HostPort { host, port }),
-            None => Endpoint::Socket(self.socket.clone().unwrap_or_default()),
+        if let Some(host) = self.host.clone()
+            && let Some(port) = self.port
+        {
+            return Endpoint::Tcp(HostPort { host, port });
         }
+        Endpoint::Socket(self.socket.clone().unwrap_or_default())
     }
 
     /// Returns the TLS settings for TCP connections, if a CA is set.

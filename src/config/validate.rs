@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::reader::Reader;
 use super::rule;
-use super::secret::{FORMS, Secret};
-use super::sections::{Auth, Config, Mysql};
+use super::secret::{Form, Secret};
+use super::sections::{Auth, Config, Mysql, Route};
 use mysql_ha_core::model::records::DurabilityMode;
 use mysql_ha_core::model::time::milliseconds;
 
@@ -29,6 +29,8 @@ pub(super) const REQUIRED: [(&str, &str); 6] = [
     ),
 ];
 
+const DEFAULT_MYSQL_PORT: u16 = 3306;
+
 /// MySQL's limit for the password in `CHANGE REPLICATION SOURCE TO`.
 const MAX_REPLICATION_PASSWORD_CHARS: usize = 32;
 
@@ -50,47 +52,39 @@ pub enum Program {
 
 /// Completes `config`, and records in `file` what is wrong with it for `program`.
 pub(super) fn validate(config: &mut Config, file: &mut Reader<'_>, program: Program) {
-    let is_agent = program == Program::Agent || (program != Program::Router && file.contains("mysql"));
-    for (key, description) in REQUIRED {
-        let is_needed = is_agent || key == "zookeeper.hosts" || (key == "cluster" && program != Program::Fleet);
-        if is_needed && !file.contains(key) {
-            file.error(key, "is missing", format!("set it to {description}"));
-        }
-    }
-    let omitted = ["name", "mysql.socket", "mysql.port"]
+    // A client's file with a `mysql` section is validated as an agent's.
+    let program = match program {
+        Program::Client | Program::Fleet if file.contains("mysql") => Program::Agent,
+        other => other,
+    };
+    check_required_keys(file, program);
+
+    config.detected = ["name", "mysql.socket", "mysql.port"]
         .into_iter()
-        .filter(|key| !file.contains(key));
-    config.detected = omitted.map(str::to_owned).collect();
+        .filter(|key| !file.contains(key))
+        .map(str::to_owned)
+        .collect();
     if !file.contains("name") {
-        config.name = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        if !rule::is_name(&config.name) {
-            let what = format!(
-                "is missing, and the host name `{}` is not a valid agent name",
-                config.name
-            );
-            file.error("name", what, "set a name that is unique within the cluster");
-        }
+        use_host_name(config, file);
     }
-    if is_agent {
-        endpoint(&mut config.mysql, file);
-        mysql_passwords(&mut config.mysql, file);
-        client_tls(file, "mysql.tls");
+
+    if program == Program::Agent {
+        resolve_endpoint(&mut config.mysql, file);
+        resolve_mysql_passwords(&mut config.mysql, file);
+        check_client_tls(file, "mysql.tls");
         default_session_timeout(config, file);
         derive_timing(config, file);
-        timing(config, file);
-        replication(config, file);
+        check_timing(config, file);
+        check_replication(config, file);
     }
-    let listeners = [&config.route.writes, &config.route.reads, &config.route.changes];
-    if program == Program::Router && listeners.iter().all(|listener| listener.is_none()) {
-        file.error(
-            "route.writes",
-            "and route.reads are both off",
-            "enable at least one of them",
-        );
+    if program == Program::Router {
+        check_listeners(&config.route, file);
     }
-    zookeeper_passwords(&mut config.zookeeper.auth, file);
-    client_tls(file, "zookeeper.tls");
-    key_pair(file, "route.tls");
+
+    resolve_zookeeper_passwords(&mut config.zookeeper.auth, file);
+    check_client_tls(file, "zookeeper.tls");
+    check_key_pair(file, "route.tls");
+
     if file.contains("route.standby.cluster") && !file.contains("route.standby.zookeeper") {
         file.error(
             "route.standby.zookeeper",
@@ -100,76 +94,88 @@ pub(super) fn validate(config: &mut Config, file: &mut Reader<'_>, program: Prog
     }
 }
 
-/// Requires either a socket or a TCP address, and fills in their defaults.
-fn endpoint(mysql: &mut Mysql, file: &mut Reader<'_>) {
-    let [socket, host, port] = ["mysql.socket", "mysql.host", "mysql.port"].map(|key| file.contains(key));
-    if socket && (host || port) {
-        let second = if host { "mysql.host" } else { "mysql.port" };
-        file.error(second, "conflicts with mysql.socket", "use either the socket or TCP");
-    } else if port && !host {
+/// Records an error for each key that `program` needs and the file lacks.
+fn check_required_keys(file: &mut Reader<'_>, program: Program) {
+    for (key, description) in REQUIRED {
+        let is_needed = match key {
+            "zookeeper.hosts" => true,
+            "cluster" => program != Program::Fleet,
+            _ => program == Program::Agent,
+        };
+        if is_needed && !file.contains(key) {
+            file.error(key, "is missing", format!("set it to {description}"));
+        }
+    }
+}
+
+/// Names the agent after its host. Records an error if that is not a valid name.
+fn use_host_name(config: &mut Config, file: &mut Reader<'_>) {
+    let host_name = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    if !rule::is_name(&host_name) {
+        let what = format!("is missing, and the host name `{host_name}` is not a valid agent name");
+        file.error("name", what, "set a name that is unique within the cluster");
+    }
+    config.name = host_name;
+}
+
+/// Requires the router to have at least one listener for MySQL clients.
+fn check_listeners(route: &Route, file: &mut Reader<'_>) {
+    if route.writes.is_none() && route.reads.is_none() && route.changes.is_none() {
         file.error(
-            "mysql.port",
-            "is set without mysql.host",
-            "add mysql.host, or remove the port",
+            "route.writes",
+            "and route.reads are both off",
+            "enable at least one of them",
         );
-    } else if host && !port {
-        mysql.port = Some(3306);
-    } else if !socket && !host {
+    }
+}
+
+/// Allows either a socket or a TCP address, and fills in their defaults.
+fn resolve_endpoint(mysql: &mut Mysql, file: &mut Reader<'_>) {
+    let has_socket = file.contains("mysql.socket");
+    let has_host = file.contains("mysql.host");
+    let has_port = file.contains("mysql.port");
+
+    if has_socket && (has_host || has_port) {
+        let tcp_key = if has_host { "mysql.host" } else { "mysql.port" };
+        file.error(tcp_key, "conflicts with mysql.socket", "use either the socket or TCP");
+    } else if has_port && !has_host {
+        let hint = "add mysql.host, or remove the port";
+        file.error("mysql.port", "is set without mysql.host", hint);
+    } else if has_host && !has_port {
+        mysql.port = Some(DEFAULT_MYSQL_PORT);
+    } else if !has_socket && !has_host {
         // No socket exists while mysqld is down. After a wrong guess, agent and guard restart (`local_server::mysqld`).
-        mysql.socket = Some(
-            SOCKETS
-                .into_iter()
-                .find(|path| Path::new(path).exists())
-                .unwrap_or(SOCKETS[0])
-                .into(),
-        );
+        let existing = SOCKETS.into_iter().find(|path| Path::new(path).exists());
+        mysql.socket = Some(existing.unwrap_or(SOCKETS[0]).into());
     }
 }
 
-/// Returns the keys with which the file gives the password `field`.
-fn forms(file: &Reader<'_>, field: &str) -> Vec<String> {
-    FORMS
-        .iter()
-        .map(|form| format!("{field}{form}"))
-        .filter(|key| file.contains(key))
-        .collect()
-}
+/// Fills in the ZooKeeper passwords, and requires the user and the first password to be set together.
+fn resolve_zookeeper_passwords(auth: &mut Auth, file: &mut Reader<'_>) {
+    const USER: &str = "zookeeper.auth.user";
+    const PASSWORD: &str = "zookeeper.auth.password";
 
-/// Allows at most one form of a password, and returns it if it is valid.
-fn secret(file: &mut Reader<'_>, field: &str, required: bool) -> Option<Secret> {
-    let given = forms(file, field);
-    match given.as_slice() {
-        [] if required => file.error(
-            field,
-            "is missing",
-            format!("add one of {field}, {field}_file and {field}_env"),
-        ),
-        [first, second, ..] => file.error(
-            second,
-            format!("conflicts with {first}"),
-            "keep one form of the password",
-        ),
-        _ => {}
+    if file.contains(USER) {
+        auth.password = required_secret(file, PASSWORD);
+    } else {
+        auth.password = optional_secret(file, PASSWORD).unwrap_or_default();
+        if !secret_keys(file, PASSWORD).is_empty() {
+            file.error(
+                USER,
+                "is required with a password",
+                "add the user, or remove the password",
+            );
+        }
     }
-    file.secrets.get(given.first()?).cloned()
+
+    auth.second_password = optional_secret(file, "zookeeper.auth.second_password");
 }
 
-fn zookeeper_passwords(auth: &mut Auth, file: &mut Reader<'_>) {
-    let has_user = file.contains("zookeeper.auth.user");
-    auth.password = secret(file, "zookeeper.auth.password", has_user).unwrap_or_default();
-    if !has_user && !forms(file, "zookeeper.auth.password").is_empty() {
-        file.error(
-            "zookeeper.auth.user",
-            "is required with a password",
-            "add the user, or remove the password",
-        );
-    }
-    auth.second_password = secret(file, "zookeeper.auth.second_password", false);
-}
+/// Fills in the two MySQL passwords, and checks the length of the one for replication.
+fn resolve_mysql_passwords(mysql: &mut Mysql, file: &mut Reader<'_>) {
+    mysql.password = required_secret(file, "mysql.password");
+    mysql.replication.password = required_secret(file, "mysql.replication.password");
 
-fn mysql_passwords(mysql: &mut Mysql, file: &mut Reader<'_>) {
-    mysql.password = secret(file, "mysql.password", true).unwrap_or_default();
-    mysql.replication.password = secret(file, "mysql.replication.password", true).unwrap_or_default();
     if let Some(key) = mysql.replication.password.key("mysql.replication.password")
         && mysql.replication.password.reveal().chars().count() > MAX_REPLICATION_PASSWORD_CHARS
     {
@@ -182,9 +188,44 @@ fn mysql_passwords(mysql: &mut Mysql, file: &mut Reader<'_>) {
     }
 }
 
+/// Returns the password `field`, or a placeholder if it is missing or invalid. Records an error if it is missing.
+fn required_secret(file: &mut Reader<'_>, field: &str) -> Secret {
+    if secret_keys(file, field).is_empty() {
+        let hint = format!("add one of {field}, {field}_file and {field}_env");
+        file.error(field, "is missing", hint);
+    }
+    optional_secret(file, field).unwrap_or_default()
+}
+
+/// Returns the password `field`, or `None` if it is missing or invalid. Records an error if it has several forms.
+fn optional_secret(file: &mut Reader<'_>, field: &str) -> Option<Secret> {
+    let keys = secret_keys(file, field);
+    let first = keys.first()?;
+
+    if let Some(second) = keys.get(1) {
+        file.error(
+            second,
+            format!("conflicts with {first}"),
+            "keep one form of the password",
+        );
+    }
+    file.secrets.get(first).cloned()
+}
+
+/// Returns the keys with which the file gives the password `field`.
+fn secret_keys(file: &Reader<'_>, field: &str) -> Vec<String> {
+    Form::ALL
+        .iter()
+        .map(|form| form.key(field))
+        .filter(|key| file.contains(key))
+        .collect()
+}
+
 /// Requires a certificate and its key together. Returns whether either is set.
-fn key_pair(file: &mut Reader<'_>, section: &str) -> bool {
-    let [certificate, key] = ["cert_file", "key_file"].map(|name| format!("{section}.{name}"));
+fn check_key_pair(file: &mut Reader<'_>, section: &str) -> bool {
+    let certificate = format!("{section}.cert_file");
+    let key = format!("{section}.key_file");
+
     for (given, missing) in [(&certificate, &key), (&key, &certificate)] {
         if file.contains(given) && !file.contains(missing) {
             file.error(
@@ -198,9 +239,11 @@ fn key_pair(file: &mut Reader<'_>, section: &str) -> bool {
 }
 
 /// Requires a CA with a client certificate, which does not authenticate the server.
-fn client_tls(file: &mut Reader<'_>, section: &str) {
+fn check_client_tls(file: &mut Reader<'_>, section: &str) {
+    let has_client_certificate = check_key_pair(file, section);
+
     let ca = format!("{section}.ca_file");
-    if key_pair(file, section) && !file.contains(&ca) {
+    if has_client_certificate && !file.contains(&ca) {
         let hint = "add the CA bundle that signed the server certificates";
         file.error(&ca, format!("is required with {section}.cert_file"), hint);
     }
@@ -208,12 +251,17 @@ fn client_tls(file: &mut Reader<'_>, section: &str) {
 
 /// Shortens an omitted session timeout if the failsafe still works then, and the explicit timings still fit.
 fn default_session_timeout(config: &mut Config, file: &Reader<'_>) {
+    if file.contains("zookeeper.session_timeout") || !config.has_failsafe() {
+        return;
+    }
+
     let mut short = config.clone();
     short.zookeeper.session_timeout = SHORT_SESSION_TIMEOUT;
     derive_timing(&mut short, file);
-    let fits =
-        short.timing(SHORT_SESSION_TIMEOUT).check().is_ok() && short.failsafe_window(SHORT_SESSION_TIMEOUT).is_some();
-    if !file.contains("zookeeper.session_timeout") && config.has_failsafe() && fits {
+
+    let timings_fit = short.timing(SHORT_SESSION_TIMEOUT).check().is_ok();
+    let failsafe_fits = short.failsafe_window(SHORT_SESSION_TIMEOUT).is_some();
+    if timings_fit && failsafe_fits {
         *config = short;
     }
 }
@@ -230,29 +278,33 @@ fn derive_timing(config: &mut Config, file: &Reader<'_>) {
         ("fencing.budget", &mut config.fencing.budget, 20),
     ] {
         if !file.contains(key) {
-            *value = (*value).min(Duration::from_millis(session_timeout_ms * percent / 100));
+            let share = Duration::from_millis(session_timeout_ms * percent / 100);
+            *value = share.min(*value);
         }
     }
 }
 
 /// Checks the lease timing against the requested session timeout. The granted one is checked after connecting.
-fn timing(config: &Config, file: &mut Reader<'_>) {
+fn check_timing(config: &Config, file: &mut Reader<'_>) {
     let keys = [
         "zookeeper.session_timeout",
         "zookeeper.renew_interval",
         "zookeeper.op_timeout",
         "fencing.budget",
     ];
-    if !keys.into_iter().any(|key| file.is_invalid(key))
-        && let Err(error) = config.timing(config.zookeeper.session_timeout).check()
-    {
+    if keys.into_iter().any(|key| file.is_invalid(key)) {
+        return;
+    }
+
+    if let Err(error) = config.timing(config.zookeeper.session_timeout).check() {
         // The defaults are valid, so the file must set at least one of these keys.
         let key = keys.into_iter().find(|key| file.contains(key)).unwrap_or(keys[0]);
         file.error(key, error.what(), error.hint());
     }
 }
 
-fn replication(config: &Config, file: &mut Reader<'_>) {
+/// Checks that `failover.fast_takeover` and `replica.source` are compatible with the other keys.
+fn check_replication(config: &Config, file: &mut Reader<'_>) {
     // In `async` mode, nothing but its lease stops an old primary from committing.
     if config.failover.fast_takeover && config.failover.durability == DurabilityMode::Async {
         file.error(
@@ -261,6 +313,7 @@ fn replication(config: &Config, file: &mut Reader<'_>) {
             "set failover.durability to lossless, or remove failover.fast_takeover",
         );
     }
+
     // Longer cycles show only across hosts (`core::eligibility::non_sync::invalid_source`).
     if config.replica.source.as_ref() == Some(&config.name) {
         file.error(

@@ -14,10 +14,12 @@ use super::address::{AddressError, HostPort};
 use mysql_ha_core::model::duration;
 use mysql_ha_core::model::message::Message;
 
+/// Fails with this problem and hint.
 pub(super) fn invalid<T>(what: impl fmt::Display, hint: &str) -> Result<T, Message> {
     Err(Message::new(what.to_string()).with_hint(hint))
 }
 
+/// Fails with this problem and hint, unless `valid`.
 pub(super) fn ensure(valid: bool, what: impl fmt::Display, hint: &str) -> Result<(), Message> {
     if valid { Ok(()) } else { invalid(what, hint) }
 }
@@ -55,8 +57,10 @@ fn unexpected(value: &Value, expected: &str) -> String {
     format!("expected {expected}, found {}", describe(value))
 }
 
+/// Deserializes any YAML value, and converts it with `parse`.
 fn parsed<'de, D: Deserializer<'de>, T>(input: D, parse: impl Fn(&Value) -> Result<T, Message>) -> Result<T, D::Error> {
-    parse(&Value::deserialize(input)?).map_err(D::Error::custom)
+    let value = Value::deserialize(input)?;
+    parse(&value).map_err(D::Error::custom)
 }
 
 /// Deserializes a value that passes `check`. The field can be of any type that fits, including an `Option`.
@@ -69,7 +73,7 @@ pub(super) fn checked<'de, D: Deserializer<'de>, T: DeserializeOwned>(
     serde_yaml::from_value(value).map_err(D::Error::custom)
 }
 
-/// Returns a string that is not empty.
+/// Returns the value as a string. Fails if it is empty or of another type.
 pub(super) fn text(value: &Value) -> Result<&str, Message> {
     match value {
         Value::String(text) if text.is_empty() => invalid("is empty", "set a value, or remove the line"),
@@ -79,6 +83,7 @@ pub(super) fn text(value: &Value) -> Result<&str, Message> {
     }
 }
 
+/// Returns the value as a list of non-empty strings.
 fn list(value: &Value) -> Result<Vec<String>, Message> {
     let Value::Sequence(items) = value else {
         return invalid(unexpected(value, "a list"), "use a list: [one, two]");
@@ -86,10 +91,12 @@ fn list(value: &Value) -> Result<Vec<String>, Message> {
     items.iter().map(|item| text(item).map(str::to_owned)).collect()
 }
 
+/// Deserializes a list of non-empty strings.
 pub(super) fn texts<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<String>, D::Error> {
     parsed(input, list)
 }
 
+/// Deserializes a boolean, or an optional one.
 pub(super) fn flag<'de, D: Deserializer<'de>, T: DeserializeOwned>(input: D) -> Result<T, D::Error> {
     checked(input, |value| {
         ensure(value.is_bool(), unexpected(value, "a boolean"), "use true or false")
@@ -131,28 +138,18 @@ pub(super) struct Millis<const MIN: u64, const MAX: u64>;
 impl<const MIN: u64, const MAX: u64> Millis<MIN, MAX> {
     pub(super) fn deserialize<'de, D: Deserializer<'de>, T: From<Duration>>(input: D) -> Result<T, D::Error> {
         parsed(input, |value| {
-            let written = match value {
-                Value::String(text) => text.clone(),
-                Value::Number(number) => number.as_f64().unwrap_or_default().to_string(),
-                _ => {
-                    return invalid(
-                        unexpected(value, "a duration"),
-                        "use a value such as 500ms, 3s, 2m or 1h",
-                    );
-                }
-            };
-            let length = duration::parse(&written)?;
-            let (min, max) = (Duration::from_millis(MIN), Duration::from_millis(MAX));
-            let hint = format!(
-                "use a value from {} to {}",
-                duration::written(min),
-                duration::written(max)
-            );
-            ensure(
-                (min..=max).contains(&length),
-                format!("{} is out of range", duration::written(length)),
-                &hint,
-            )?;
+            let length = parse_duration(value)?;
+
+            let min = Duration::from_millis(MIN);
+            let max = Duration::from_millis(MAX);
+            if !(min..=max).contains(&length) {
+                let hint = format!(
+                    "use a value from {} to {}",
+                    duration::written(min),
+                    duration::written(max)
+                );
+                return invalid(format!("{} is out of range", duration::written(length)), &hint);
+            }
             Ok(T::from(length))
         })
     }
@@ -164,6 +161,20 @@ impl<const MIN: u64, const MAX: u64> Millis<MIN, MAX> {
         let length: Option<Duration> = (*length).into();
         length.map(duration::written).serialize(output)
     }
+}
+
+/// Parses a string such as `500ms`, or a YAML number, as a duration.
+fn parse_duration(value: &Value) -> Result<Duration, Message> {
+    let written = match value {
+        Value::String(text) => text.clone(),
+        Value::Number(number) => number.as_f64().unwrap_or_default().to_string(),
+        _ => {
+            let hint = "use a value such as 500ms, 3s, 2m or 1h";
+            return invalid(unexpected(value, "a duration"), hint);
+        }
+    };
+    let length = duration::parse(&written)?;
+    Ok(length)
 }
 
 /// For `#[serde(with)]`: a listener, or `off` for `None`.
@@ -179,7 +190,10 @@ impl OrOff {
     }
 
     pub(super) fn serialize<T: ToString, S: Serializer>(listener: &Option<T>, output: S) -> Result<S::Ok, S::Error> {
-        output.serialize_str(&listener.as_ref().map_or_else(|| "off".to_owned(), T::to_string))
+        match listener {
+            Some(listener) => output.serialize_str(&listener.to_string()),
+            None => output.serialize_str("off"),
+        }
     }
 }
 
@@ -227,6 +241,7 @@ pub(super) fn hosts<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<HostPort>
             );
         };
         ensure(!items.is_empty(), "is an empty list", "add at least one host:port")?;
+
         let mut hosts: Vec<HostPort> = Vec::new();
         for item in items {
             let host = address(item)?;
@@ -299,6 +314,9 @@ impl<'de> Deserialize<'de> for Readers {
     }
 }
 
+/// The characters which suggest that a command was written for a shell.
+const SHELL_SYNTAX: [char; 11] = ['\'', '"', '`', '$', '|', '&', ';', '<', '>', '\\', '*'];
+
 /// A program with its arguments, run without a shell. Never empty.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct CommandLine(pub Vec<String>);
@@ -309,7 +327,7 @@ impl<'de> Deserialize<'de> for CommandLine {
         parsed(input, |value| {
             let argv: Vec<String> = match value {
                 Value::Sequence(_) => list(value)?,
-                Value::String(line) if line.contains(['\'', '"', '`', '$', '|', '&', ';', '<', '>', '\\', '*']) => {
+                Value::String(line) if line.contains(SHELL_SYNTAX) => {
                     let hint = "use an argument list: [program, \"an argument\"], or [sh, -c, \"…\"]";
                     return invalid("contains shell syntax, but commands run without a shell", hint);
                 }

@@ -1,18 +1,20 @@
 //! Walks through the accounts and schemas, and compares each object's definition.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::repairs::{self, Presence};
-use super::report::{ACCOUNTS, Subject, part_name};
+use super::report::{ACCOUNTS, Subject, part_name, path_contains};
 use super::rows;
-use super::servers::{Comparison, Failure, Mismatch, Outcome, SOURCE};
+use super::scan::TableName;
+use super::servers::{Comparison, Failure, SOURCE};
+use super::suspects::{Mismatch, Outcome};
 use crate::mysql::checksum::catalog::{self, Object, SYSTEM_SCHEMAS, SYSTEM_USERS};
 use crate::mysql::checksum::reader::{Key, Query, Reader};
 use mysql_ha_core::eligibility::filters::excluding;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::verification::Kind;
 
-/// How often the tables are listed again.
+/// The maximum number of times that the tables are listed again to find renamed ones.
 const MAX_LISTINGS: usize = 100;
 
 /// What to compare.
@@ -20,307 +22,414 @@ pub(super) struct Scope {
     /// `schema` or `schema.table`, as the operator has named them. Empty for everything.
     pub paths: Vec<String>,
     /// `heartbeat.schema`, which has unreplicated rows.
-    pub heartbeat: String,
-    /// The agent's account and role, and the replication accounts.
-    pub own_users: BTreeSet<String>,
+    pub heartbeat_schema: String,
+    /// The agent's account and role, and the replication accounts. They are not compared.
+    pub managed_users: BTreeSet<String>,
 }
 
 impl Scope {
-    pub(super) fn contains(&self, path: &str) -> bool {
-        self.paths.is_empty() || self.paths.iter().any(|named| Subject::new("", named).contains(path))
+    pub(super) fn is_everything(&self) -> bool {
+        self.paths.is_empty()
     }
 
+    /// Returns whether the operator has asked for all of the object at `path`.
+    pub(super) fn contains(&self, path: &str) -> bool {
+        self.is_everything() || self.paths.iter().any(|named| path_contains(named, path))
+    }
+
+    /// Returns whether anything in `schema` is to be compared.
     fn touches(&self, schema: &str) -> bool {
-        let is_named = self.contains(schema) || self.paths.iter().any(|named| Subject::new("", schema).contains(named));
-        is_named && schema != self.heartbeat && !SYSTEM_SCHEMAS.contains(&schema)
+        if schema == self.heartbeat_schema || SYSTEM_SCHEMAS.contains(&schema) {
+            return false;
+        }
+        self.contains(schema) || self.paths.iter().any(|named| path_contains(schema, named))
     }
 }
 
-/// The objects in one query.
-enum Level<'a> {
+/// A group of objects whose definitions one query reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Group<'a> {
     Accounts,
     Schemas,
-    In(&'a str),
+    /// The tables and other objects in this schema.
+    InSchema(&'a str),
 }
 
-impl Level<'_> {
-    fn subject(&self, Object { kind, name, subject }: &Object) -> Subject {
+impl<'a> Group<'a> {
+    /// Returns the schema that contains the group's objects, or `None` for accounts and schemas.
+    fn schema(self) -> Option<&'a str> {
+        match self {
+            Self::InSchema(schema) => Some(schema),
+            Self::Accounts | Self::Schemas => None,
+        }
+    }
+
+    /// Returns how the report refers to the whole group.
+    fn subject(self) -> Subject {
+        match self {
+            Self::Accounts => Subject::new("the accounts", ACCOUNTS),
+            Self::Schemas => Subject::everything("the list of schemas"),
+            Self::InSchema(schema) => Subject::new(format!("schema {schema}"), schema),
+        }
+    }
+
+    /// Returns how the report refers to one of the group's objects.
+    fn subject_of(self, object: &Object) -> Subject {
+        let Object { kind, name, subject } = object;
         match self {
             Self::Accounts => Subject::new(format!("{kind} {name}"), ACCOUNTS),
             Self::Schemas => Subject::new(format!("{kind} {name}"), name),
-            Self::In(schema) => Subject::new(format!("{kind} {schema}.{name}"), format!("{schema}.{subject}")),
+            Self::InSchema(schema) => Subject::new(format!("{kind} {schema}.{name}"), format!("{schema}.{subject}")),
         }
     }
 
-    fn is_in(&self, scope: &Scope, object: &Object) -> bool {
+    /// Returns the name of `object` for `--accept`.
+    fn accept_name(self, object: &Object) -> String {
+        match self {
+            Self::Accounts => object.name.replace('\'', ""),
+            Self::Schemas => object.name.clone(),
+            Self::InSchema(schema) => format!("{schema}.{}", object.name),
+        }
+    }
+
+    /// Returns the name under which `topology` records a difference in the definition of `object`.
+    fn definition_record_name(self, object: &Object) -> String {
+        let path = self.subject_of(object).path;
+        match object.kind.as_str() {
+            "account" => part_name(&self.accept_name(object), "account"),
+            "trigger" => part_name(&path, &format!("trigger {}", object.name)),
+            _ => part_name(&path, "definition"),
+        }
+    }
+
+    fn is_in_scope(self, scope: &Scope, object: &Object) -> bool {
         match self {
             Self::Schemas => scope.touches(&object.name),
-            _ => scope.contains(&self.subject(object).path),
+            Self::Accounts | Self::InSchema(_) => scope.contains(&self.subject_of(object).path),
         }
     }
 
-    /// Returns the filter that is meant to keep `object` from a member with `filters`.
-    fn filter(&self, filters: &[String], object: &Object) -> Option<String> {
+    /// Returns which of a member's `filters` is meant to keep `object` from it, if any.
+    fn excluding_filter(self, filters: &[String], object: &Object) -> Option<String> {
         match self {
             Self::Accounts => excluding(filters, "mysql", Some("user")),
             Self::Schemas => excluding(filters, &object.name, None),
-            Self::In(schema) => excluding(filters, schema, Some(&object.subject)),
+            Self::InSchema(schema) => excluding(filters, schema, Some(&object.subject)),
         }
     }
 }
 
-/// Compares everything in `scope`. Returns the paths in it that name nothing. An error ends the comparison.
+/// An object that the source has.
+struct SourceObject {
+    object: Object,
+    /// The members on which its contents can be compared.
+    members: Vec<usize>,
+}
+
+/// Compares everything in `scope`. Returns the paths in it that match nothing on the source. An error ends the
+/// comparison.
 pub(super) async fn compare(comparison: &mut Comparison<'_>, scope: &Scope) -> Result<Vec<String>, Message> {
-    let (everyone, mut unknown) = (comparison.members(|_| true), scope.paths.clone());
-    if scope.paths.is_empty() {
+    let members = comparison.active_members();
+    if scope.is_everything() {
         compare_accounts(comparison, scope).await?;
     }
-    let (whole, mut seen) = (Subject::new("the list of schemas", ""), BTreeSet::new());
-    let schemas = definitions(
-        comparison,
+    let schemas = compare_definitions(comparison, scope, Group::Schemas, &catalog::schemas(), members).await?;
+
+    let mut walk = Walk {
         scope,
-        Level::Schemas,
-        (&whole, &catalog::schemas()),
-        everyone,
-    )
-    .await?;
-    for (number, (Object { name: schema, .. }, members)) in schemas.iter().enumerate() {
-        let progress = format!("schema {} of {}", number + 1, schemas.len());
-        comparison
-            .reporter
-            .progress(&format!("{progress}: the definitions in {schema}"));
-        let (whole, members) = (
-            Subject::new(format!("schema {schema}"), schema),
-            comparison.members(|it| members.contains(&it)),
-        );
-        let mut objects = definitions(
-            comparison,
-            scope,
-            Level::In(schema),
-            (&whole, &catalog::objects(schema)),
-            members,
-        )
-        .await?;
-        unknown.retain(|path| {
-            path != schema
-                && !objects
-                    .iter()
-                    .any(|(it, _)| *path == format!("{schema}.{}", it.subject))
-        });
-        objects.retain(|(object, _)| object.kind == "table");
-        for (number, (table, members)) in objects.iter().enumerate() {
-            let progress = format!("{progress}, table {} of {}", number + 1, objects.len());
-            let members = comparison.members(|it| members.contains(&it));
-            if rows::compare(comparison, (schema, &table.name), members, &progress).await? {
-                seen.insert((schema.clone(), table.name.clone()));
-            }
-        }
+        unmatched_paths: scope.paths.clone(),
+        visited_tables: BTreeSet::new(),
+    };
+    for (position, schema) in schemas.iter().enumerate() {
+        let progress = format!("schema {} of {}", position + 1, schemas.len());
+        let members = comparison.active_among(&schema.members);
+        walk.compare_schema(comparison, &schema.object.name, members, &progress)
+            .await?;
     }
+
     for _ in 0..MAX_LISTINGS {
-        if compare_new_tables(comparison, scope, &mut seen).await? {
-            return Ok(unknown);
+        let found_all = walk.compare_new_tables(comparison).await?;
+        if found_all {
+            return Ok(walk.unmatched_paths);
         }
     }
     Err(Message::new("tables keep being renamed or dropped before they are read").with_hint("try again"))
 }
 
-/// Compares the rows of the tables that have not been `seen`, because a renamed one must not escape. Returns false if
-/// one has disappeared again.
-async fn compare_new_tables(
-    comparison: &mut Comparison<'_>,
-    scope: &Scope,
-    seen: &mut BTreeSet<(String, String)>,
-) -> Result<bool, Message> {
-    let (whole, mut members, mut is_done) = (
-        Subject::new("the list of tables", ""),
-        comparison.members(|_| true),
-        true,
-    );
-    let list = async |it: &mut Comparison<'_>, _: &[usize]| {
-        it.servers[SOURCE]
-            .reader
-            .digests(&catalog::tables())
-            .await
-            .map_err(|error| Failure::Mysql(SOURCE, error))
-    };
-    let tables = comparison
-        .attempt(&whole, &mut members, list)
-        .await?
-        .unwrap_or_default();
-    for Object {
-        name, subject: schema, ..
-    } in tables.keys().map(Object::of)
-    {
-        let path = format!("{schema}.{name}");
-        if !scope.touches(&schema) || !scope.contains(&path) || seen.contains(&(schema.clone(), name.clone())) {
-            continue;
+/// How far the walk through the schemas has come.
+struct Walk<'a> {
+    scope: &'a Scope,
+    /// The paths in `scope` that have matched nothing on the source so far.
+    unmatched_paths: Vec<String>,
+    /// The tables that need not be read again.
+    visited_tables: BTreeSet<TableName>,
+}
+
+impl Walk<'_> {
+    /// Compares the definitions in `schema`, and then the rows of its tables. `progress` starts each progress message.
+    async fn compare_schema(
+        &mut self,
+        comparison: &mut Comparison<'_>,
+        schema: &str,
+        members: Vec<usize>,
+        progress: &str,
+    ) -> Result<(), Message> {
+        comparison
+            .reporter
+            .progress(&format!("{progress}: the definitions in {schema}"));
+        let group = Group::InSchema(schema);
+        let objects = compare_definitions(comparison, self.scope, group, &catalog::objects(schema), members).await?;
+
+        self.unmatched_paths.retain(|path| path != schema);
+        for found in &objects {
+            let found_path = group.subject_of(&found.object).path;
+            self.unmatched_paths.retain(|path| *path != found_path);
         }
-        let members = comparison.members(|member| {
-            let server = &comparison.servers[member];
-            let is_reported = comparison.report.has_rows_in_question(&server.name, &path);
-            !is_reported && excluding(&server.filters, &schema, Some(&name)).is_none()
-        });
-        match rows::compare(comparison, (&schema, &name), members, "new tables").await? {
-            true => drop(seen.insert((schema, name))),
-            false => is_done = false,
+
+        let tables: Vec<&SourceObject> = objects.iter().filter(|found| found.object.kind == "table").collect();
+        for (position, table) in tables.iter().enumerate() {
+            let progress = format!("{progress}, table {} of {}", position + 1, tables.len());
+            let name = TableName::new(schema, &table.object.name);
+            let members = comparison.active_among(&table.members);
+
+            let still_exists = rows::compare(comparison, &name, members, &progress).await?;
+            if still_exists {
+                self.visited_tables.insert(name);
+            }
         }
+        Ok(())
     }
-    Ok(is_done)
+
+    /// Lists the tables again and compares the rows of those not visited yet, so that a renamed table is not missed.
+    /// Returns false if one of them has disappeared before it was read to the end.
+    async fn compare_new_tables(&mut self, comparison: &mut Comparison<'_>) -> Result<bool, Message> {
+        let mut found_all = true;
+
+        for name in list_source_tables(comparison).await? {
+            let path = name.path();
+            let is_in_scope = self.scope.touches(&name.schema) && self.scope.contains(&path);
+            if !is_in_scope || self.visited_tables.contains(&name) {
+                continue;
+            }
+
+            let mut members = comparison.active_members();
+            members.retain(|&member| {
+                let server = &comparison.servers[member];
+                let is_reported = comparison.report.has_rows_in_question(&server.name, &path);
+                let is_filtered = excluding(&server.filters, &name.schema, Some(&name.table)).is_some();
+                !is_reported && !is_filtered
+            });
+
+            let still_exists = rows::compare(comparison, &name, members, "new tables").await?;
+            if still_exists {
+                self.visited_tables.insert(name);
+            } else {
+                found_all = false;
+            }
+        }
+        Ok(found_all)
+    }
 }
 
-async fn compare_accounts(comparison: &mut Comparison<'_>, scope: &Scope) -> Result<(), Message> {
-    let (whole, mut members) = (Subject::new("the accounts", ACCOUNTS), comparison.members(|_| true));
-    let common = async |comparison: &mut Comparison<'_>, members: &[usize]| {
-        let (source, others) = comparison
-            .round(members, async |_, reader| reader.known_privileges().await)
-            .await?;
-        Ok::<_, Failure>(others.iter().fold(source, |common, own| &common & own))
+/// Returns the source's tables in all schemas. If they cannot be listed, reports that and returns none.
+async fn list_source_tables(comparison: &mut Comparison<'_>) -> Result<Vec<TableName>, Message> {
+    let subject = Subject::everything("the list of tables");
+    let mut members = comparison.active_members();
+    let list = async |comparison: &mut Comparison<'_>, _: &[usize]| {
+        let tables = comparison.reader(SOURCE).digests(&catalog::tables()).await;
+        tables.map_err(|error| Failure::Mysql(SOURCE, error))
     };
-    let Some(known) = comparison.attempt(&whole, &mut members, common).await? else {
-        return Ok(());
-    };
-    let ignored = scope
-        .own_users
-        .iter()
-        .cloned()
-        .chain(SYSTEM_USERS.map(str::to_owned))
-        .collect();
-    let own = format!(
-        "the system schemas, {}, and the accounts of root, the agent and replication",
-        scope.heartbeat
-    );
-    comparison.report.exclude(own);
-    definitions(
-        comparison,
-        scope,
-        Level::Accounts,
-        (&whole, &catalog::accounts(&ignored, &known)),
-        members,
-    )
-    .await
-    .map(drop)
-}
-
-/// Compares the definitions that `query` reads. Returns the source's objects in `scope`, each with the members on which
-/// its contents can be compared.
-async fn definitions(
-    comparison: &mut Comparison<'_>,
-    scope: &Scope,
-    level: Level<'_>,
-    (whole, query): (&Subject, &Query),
-    mut members: Vec<usize>,
-) -> Result<Vec<(Object, Vec<usize>)>, Message> {
-    let filters: Vec<Vec<String>> = comparison.servers.iter().map(|server| server.filters.clone()).collect();
-    let is_wanted = |member: usize, key: &Key, _| {
-        let object = Object::of(key);
-        level.is_in(scope, &object) && level.filter(&filters[member], &object).is_none()
-    };
-    let step = async |it: &mut Comparison<'_>, members: &[usize]| it.converge(members, query, is_wanted).await;
-    let Some((keys, outcomes)) = comparison.attempt(whole, &mut members, step).await? else {
+    let Some(tables) = comparison.attempt(&subject, &mut members, list).await? else {
         return Ok(Vec::new());
     };
-    let mut unusable = BTreeSet::new();
-    for (member, Outcome { mismatches, undecided }) in outcomes {
-        for key in undecided {
-            let why = Message::new("its definition kept changing, and never matched")
-                .with_hint("try again, or raise --timeout");
-            comparison.add_gap(member, level.subject(&Object::of(&key)), why);
-            unusable.insert((member, key));
-        }
-        for mismatch in mismatches {
-            if mismatch.on_member.is_none() {
-                unusable.insert((member, mismatch.key.clone()));
-            }
-            add_mismatch(comparison, &level, member, mismatch).await;
-        }
+
+    // In this listing, a table's `subject` is its schema.
+    let names = tables
+        .keys()
+        .map(Object::of)
+        .map(|table| TableName::new(&table.subject, &table.name));
+    Ok(names.collect())
+}
+
+/// Compares all accounts except those of MySQL itself, the agent and replication.
+async fn compare_accounts(comparison: &mut Comparison<'_>, scope: &Scope) -> Result<(), Message> {
+    let subject = Group::Accounts.subject();
+    let mut members = comparison.active_members();
+    let Some(privileges) = comparison.attempt(&subject, &mut members, common_privileges).await? else {
+        return Ok(());
+    };
+
+    let mut ignored_users = scope.managed_users.clone();
+    ignored_users.extend(SYSTEM_USERS.map(str::to_owned));
+    comparison.report.exclude(format!(
+        "the system schemas, {}, and the accounts of root, the agent and replication",
+        scope.heartbeat_schema
+    ));
+
+    let query = catalog::accounts(&ignored_users, &privileges);
+    compare_definitions(comparison, scope, Group::Accounts, &query, members).await?;
+    Ok(())
+}
+
+/// Returns the names of the privileges that exist in the MySQL versions of the source and of all `members`.
+async fn common_privileges(comparison: &mut Comparison<'_>, members: &[usize]) -> Result<BTreeSet<String>, Failure> {
+    let known = comparison
+        .round(members, async |_, reader| reader.known_privileges().await)
+        .await?;
+
+    let mut common = known.on_source;
+    for on_member in known.on_members.values() {
+        common.retain(|privilege| on_member.contains(privilege));
     }
+    Ok(common)
+}
+
+/// Compares the definitions of a `group`, which `query` reads. Returns the source's objects in `scope`, each with the
+/// members on which its contents can be compared.
+async fn compare_definitions(
+    comparison: &mut Comparison<'_>,
+    scope: &Scope,
+    group: Group<'_>,
+    query: &Query,
+    mut members: Vec<usize>,
+) -> Result<Vec<SourceObject>, Message> {
+    let filters: Vec<Vec<String>> = comparison.servers.iter().map(|server| server.filters.clone()).collect();
+    let is_wanted = |member: usize, key: &Key, _: Kind| {
+        let object = Object::of(key);
+        group.is_in_scope(scope, &object) && group.excluding_filter(&filters[member], &object).is_none()
+    };
+
+    let step =
+        async |comparison: &mut Comparison<'_>, members: &[usize]| comparison.converge(members, query, is_wanted).await;
+    let Some(converged) = comparison.attempt(&group.subject(), &mut members, step).await? else {
+        return Ok(Vec::new());
+    };
+    let incomparable = report_outcomes(comparison, group, converged.outcomes).await;
+
     let mut objects = Vec::new();
-    for (object, key) in keys
-        .into_iter()
-        .map(|key| (Object::of(&key), key))
-        .filter(|it| level.is_in(scope, &it.0))
-    {
-        let mut comparable = Vec::new();
-        for member in &members {
-            if let Some(filter) = level.filter(&filters[*member], &object) {
-                let name = if matches!(level, Level::Accounts) {
-                    whole.object.clone()
-                } else {
-                    level.subject(&object).object
-                };
-                comparison
-                    .report
-                    .exclude(format!("{name} on {}, by {filter}", comparison.servers[*member].name));
-            } else if !unusable.contains(&(*member, key.clone())) {
-                comparable.push(*member);
+    for key in converged.source_keys {
+        let object = Object::of(&key);
+        if !group.is_in_scope(scope, &object) {
+            continue;
+        }
+
+        let mut comparable_members = Vec::new();
+        for &member in &members {
+            if let Some(filter) = group.excluding_filter(&filters[member], &object) {
+                report_filtered(comparison, group, member, &object, &filter);
+            } else if !incomparable.contains(&(member, key.clone())) {
+                comparable_members.push(member);
             }
         }
-        objects.push((object, comparable));
+        objects.push(SourceObject {
+            object,
+            members: comparable_members,
+        });
     }
     Ok(objects)
 }
 
-/// Reports an object that only one side has, or whose definition differs.
-async fn add_mismatch(comparison: &mut Comparison<'_>, level: &Level<'_>, member: usize, mismatch: Mismatch) {
-    let object = Object::of(&mismatch.key);
-    let presence = match (mismatch.on_source, mismatch.on_member) {
-        (_, None) => Presence::OnlySource,
-        (None, _) => Presence::OnlyMember,
-        _ => Presence::Both,
+/// Lists `object` as excluded on `member` by `filter`. The accounts are listed as one entry.
+fn report_filtered(comparison: &mut Comparison<'_>, group: Group<'_>, member: usize, object: &Object, filter: &str) {
+    let subject = match group {
+        Group::Accounts => group.subject(),
+        Group::Schemas | Group::InSchema(_) => group.subject_of(object),
     };
-    let is_account = matches!(level, Level::Accounts);
+
+    let member = &comparison.servers[member].name;
+    comparison
+        .report
+        .exclude(format!("{} on {member}, by {filter}", subject.object));
+}
+
+/// Reports the definitions that differ or are undecided. Returns the member and the key of each object whose contents
+/// cannot be compared, because the member lacks it or its definition kept changing.
+async fn report_outcomes(
+    comparison: &mut Comparison<'_>,
+    group: Group<'_>,
+    outcomes: BTreeMap<usize, Outcome>,
+) -> BTreeSet<(usize, Key)> {
+    let mut incomparable = BTreeSet::new();
+
+    for (member, outcome) in outcomes {
+        for key in outcome.undecided {
+            let why = Message::new("its definition kept changing, and never matched")
+                .with_hint("try again, or raise --timeout");
+            comparison.add_gap(member, group.subject_of(&Object::of(&key)), why);
+            incomparable.insert((member, key));
+        }
+
+        for mismatch in outcome.mismatches {
+            if mismatch.on_member.is_none() {
+                incomparable.insert((member, mismatch.key.clone()));
+            }
+            report_mismatch(comparison, group, member, mismatch).await;
+        }
+    }
+    incomparable
+}
+
+/// Reports an object that only one side has, or whose definition differs.
+async fn report_mismatch(comparison: &mut Comparison<'_>, group: Group<'_>, member: usize, mismatch: Mismatch) {
+    let object = Object::of(&mismatch.key);
+    let presence = if mismatch.on_member.is_none() {
+        Presence::OnlySource
+    } else if mismatch.on_source.is_none() {
+        Presence::OnlyMember
+    } else {
+        Presence::Both
+    };
+
+    // An account is compared as two items: its password, and its options and privileges. If one side lacks the
+    // account, only the second item reports that.
+    let is_account = group == Group::Accounts;
     let is_password = is_account && object.subject == catalog::PASSWORD;
-    // The account's other part reports that.
     if is_password && presence != Presence::Both {
         return;
     }
 
-    let schema = if let Level::In(schema) = level {
-        Some(*schema)
-    } else {
-        None
-    };
-    let kind = kind_of(&mut comparison.servers[member].reader, &object, schema, presence).await;
-    let source = &comparison.servers[SOURCE].name;
+    let kind = difference_kind(comparison.reader(member), &object, group, presence).await;
+    let subject = group.subject_of(&object);
+    let source_name = &comparison.servers[SOURCE].name;
     let what = match presence {
         Presence::OnlySource => "it is missing".to_owned(),
-        Presence::OnlyMember => format!("{source} does not have it"),
+        Presence::OnlyMember => format!("{source_name} does not have it"),
         Presence::Both if is_password => "the password differs, or only its salt".to_owned(),
         Presence::Both if is_account => "the options or the privileges differ".to_owned(),
         Presence::Both => "the definition differs".to_owned(),
     };
-    let hint = repairs::hint(&object, schema, presence, source, &comparison.servers[member].name);
 
-    let subject = level.subject(&object);
-    let name = match schema {
-        Some(schema) => format!("{schema}.{}", object.name),
-        None if is_account => object.name.replace('\'', ""),
-        None => object.name.clone(),
-    };
-    let record_name = match object.kind.as_str() {
-        _ if kind != Kind::Definition => subject.path.clone(),
-        "account" => part_name(&name, "account"),
-        "trigger" => part_name(&subject.path, &format!("trigger {}", object.name)),
-        _ => part_name(&subject.path, "definition"),
-    };
+    if kind == Kind::Definition {
+        let member_name = &comparison.servers[member].name;
+        let hint = repairs::hint(&object, group.schema(), presence, source_name, member_name);
 
-    let read: &[Mismatch] = if kind == Kind::Definition { &[mismatch] } else { &[] };
-    let difference = comparison.add_difference(member, subject, kind, what, read);
-    difference.hint = (kind == Kind::Definition).then_some(hint);
-    difference.accept_as = Some(name);
-    difference.record_name = record_name;
+        let difference = comparison.add_difference(member, subject, kind, what, &[mismatch]);
+        difference.accept_as = Some(group.accept_name(&object));
+        difference.record_name = group.definition_record_name(&object);
+        difference.hint = Some(hint);
+    } else {
+        // A whole table or schema is missing or extra, and its rows were not read.
+        let difference = comparison.add_difference(member, subject, kind, what, &[]);
+        difference.accept_as = Some(group.accept_name(&object));
+    }
 }
 
-/// Returns whether rows are affected. `reader` is the member's.
-async fn kind_of(reader: &mut Reader, object: &Object, schema: Option<&str>, presence: Presence) -> Kind {
-    let (schema, table) = match (object.kind.as_str(), schema) {
-        ("table", Some(schema)) => (schema, Some(object.name.as_str())),
+/// Returns whether a differing object means missing rows, extra rows, or only another definition.
+///
+/// A table or schema that only the member has counts as extra rows, unless it is known to be empty.
+async fn difference_kind(member_reader: &mut Reader, object: &Object, group: Group<'_>, presence: Presence) -> Kind {
+    let (schema, table) = match (object.kind.as_str(), group) {
+        ("table", Group::InSchema(schema)) => (schema, Some(object.name.as_str())),
         ("schema", _) => (object.name.as_str(), None),
         _ => return Kind::Definition,
     };
+
     match presence {
+        Presence::Both => Kind::Definition,
         Presence::OnlySource => Kind::MissingRows,
-        Presence::OnlyMember if reader.has_rows(schema, table).await.unwrap_or(true) => Kind::ExtraRows,
-        Presence::OnlyMember | Presence::Both => Kind::Definition,
+        Presence::OnlyMember => match member_reader.has_rows(schema, table).await {
+            Ok(false) => Kind::Definition,
+            Ok(true) | Err(_) => Kind::ExtraRows,
+        },
     }
 }

@@ -18,12 +18,11 @@ pub(super) fn hint(object: &Object, schema: Option<&str>, presence: Presence, so
     }
 
     let kind = object.kind.to_uppercase();
-    let parts: Vec<String> = schema
-        .into_iter()
-        .chain([object.name.as_str()])
-        .map(identifier)
-        .collect();
-    let name = parts.join(".");
+    let name = match schema {
+        Some(schema) => format!("{}.{}", identifier(schema), identifier(&object.name)),
+        None => identifier(&object.name),
+    };
+
     match (presence, object.kind.as_str()) {
         (Presence::OnlyMember, _) => format!("if it is not needed, run on {source}: DROP {kind} IF EXISTS {name}"),
         // Every server would run a replicated ALTER TABLE, and it would fail on one side.
@@ -38,6 +37,7 @@ pub(super) fn hint(object: &Object, schema: Option<&str>, presence: Presence, so
     }
 }
 
+/// Returns the hint for an account that differs between the servers named `source` and `member`.
 fn for_account(account: &Object, presence: Presence, source: &str, member: &str) -> String {
     let name = &account.name;
     match presence {
@@ -50,8 +50,8 @@ fn for_account(account: &Object, presence: Presence, source: &str, member: &str)
             format!("run on {source}: ALTER USER {name} IDENTIFIED BY <QUOTED PASSWORD>")
         }
         Presence::Both => format!(
-            "compare SHOW GRANTS FOR {name} and SHOW CREATE USER on both servers; on {source}, GRANT or ALTER USER what \
-             {member} lacks, and GRANT and then REVOKE what only {member} has"
+            "compare SHOW GRANTS FOR {name} and SHOW CREATE USER on both servers; on {source}, GRANT or ALTER USER \
+             what {member} lacks, and GRANT and then REVOKE what only {member} has"
         ),
     }
 }

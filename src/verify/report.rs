@@ -1,4 +1,4 @@
-//! The result of `verify`. It names keys, so it goes only to stdout.
+//! The result of `verify`. It contains the keys of rows, so it goes only to stdout.
 
 use serde::{Serialize, Serializer};
 
@@ -11,6 +11,9 @@ pub(crate) const ACCOUNTS: &str = "(accounts)";
 
 /// How many differences the text lists.
 const MAX_LISTED: usize = 50;
+
+/// The [`Difference::range`] that covers a whole table.
+const WHOLE_TABLE: &str = "TRUE";
 
 /// What is compared: an object, or all objects of a schema, or everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -30,14 +33,28 @@ impl Subject {
         }
     }
 
+    /// Returns a subject that contains every path, and that the report calls `description`.
+    pub(super) fn everything(description: impl Into<String>) -> Self {
+        Self::new(description, "")
+    }
+
+    /// Returns whether `path` names this subject, or something inside it.
     pub(super) fn contains(&self, path: &str) -> bool {
-        self.path.is_empty()
-            || path
-                .strip_prefix(&self.path)
-                .is_some_and(|it| it.is_empty() || it.starts_with('.'))
+        path_contains(&self.path, path)
     }
 }
 
+/// Returns whether `inner` is `outer` or lies inside it, as `app.orders` does in `app`. The empty path contains all.
+pub(super) fn path_contains(outer: &str, inner: &str) -> bool {
+    if outer.is_empty() {
+        return true;
+    }
+    inner
+        .strip_prefix(outer)
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+}
+
+/// One way in which a member differs from the source.
 #[derive(Debug, Serialize)]
 pub(crate) struct Difference {
     pub member: String,
@@ -55,10 +72,11 @@ pub(crate) struct Difference {
     /// An SQL condition for the range of keys that has the differing rows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub range: Option<String>,
-    /// A condition for each of some differing rows.
+    /// Examples of the differing rows, each as an SQL condition on its key.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<String>,
-    /// Its name in `topology`. Anything but rows has a name of its own, so that it never hides them ([`part_name`]).
+    /// Its name in `topology`. Rows are recorded under their table's path. Everything else has a separate name
+    /// ([`part_name`]), so that it never hides differing rows.
     #[serde(skip)]
     pub record_name: String,
     /// Equal for members that differ in the same way. It is keyed with a secret of this run.
@@ -67,21 +85,25 @@ pub(crate) struct Difference {
 }
 
 impl Difference {
+    /// Returns the lines that describe this difference and its repair in the text report.
     fn lines(&self) -> Vec<String> {
         let mut lines = vec![format!(
             "DIFFERENT on {}: {}: {}",
             self.member, self.subject.object, self.what
         )];
-        lines.extend(
-            self.range
-                .iter()
-                .filter(|range| *range != "TRUE")
-                .map(|range| format!("  where {range}")),
-        );
+
+        if let Some(range) = &self.range
+            && range != WHOLE_TABLE
+        {
+            lines.push(format!("  where {range}"));
+        }
         if !self.keys.is_empty() {
             lines.push(format!("  for example {}", self.keys.join("; ")));
         }
-        lines.extend(self.hint.iter().map(|hint| format!("  hint: {hint}")));
+
+        if let Some(hint) = &self.hint {
+            lines.push(format!("  hint: {hint}"));
+        }
         if let Some(name) = &self.accept_as {
             let condition = if self.kind == Kind::Definition {
                 "if that is intended"
@@ -107,16 +129,20 @@ pub(super) fn path_of(name: &str) -> &str {
     if name.ends_with(" (account)") {
         return ACCOUNTS;
     }
-    let parts = [" (definition)", " (trigger ", " (column "]
-        .into_iter()
-        .find_map(|start| name.rsplit_once(start));
-    parts.map_or(name, |(path, _)| path)
+
+    for part_start in [" (definition)", " (trigger ", " (column "] {
+        if let Some((path, _)) = name.rsplit_once(part_start) {
+            return path;
+        }
+    }
+    name
 }
 
+/// Returns `text` as one shell argument, quoted if necessary.
 pub(crate) fn shell_word(text: &str) -> String {
     let is_plain = text
         .chars()
-        .all(|it| it.is_ascii_alphanumeric() || "_-.@%/".contains(it));
+        .all(|character| character.is_ascii_alphanumeric() || "_-.@%/".contains(character));
     if is_plain {
         text.to_owned()
     } else {
@@ -131,6 +157,13 @@ pub(crate) struct Gap {
     #[serde(flatten)]
     pub subject: Subject,
     pub why: Message,
+}
+
+impl Gap {
+    /// Returns whether this gap includes the object at `path` on `member`.
+    pub(super) fn affects(&self, member: &str, path: &str) -> bool {
+        self.member == member && self.subject.contains(path)
+    }
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
@@ -150,7 +183,7 @@ pub(crate) struct Report {
     pub members: Vec<String>,
     /// The number of tables whose rows were read.
     pub tables: u64,
-    /// About as many rows, not counting tables without a key.
+    /// The approximate number of rows that were read, not counting tables without a key.
     pub rows: u64,
     pub differences: Vec<Difference>,
     /// The differences that an operator has accepted. They do not count for `result`.
@@ -185,34 +218,45 @@ impl Report {
         }
     }
 
-    /// Returns what differs or could not be compared, each with the member.
-    pub(super) fn subjects(&self) -> impl Iterator<Item = (&String, &Subject)> {
-        let differing = self
-            .differences
-            .iter()
-            .chain(&self.accepted)
-            .map(|it| (&it.member, &it.subject));
-        differing.chain(self.not_compared.iter().map(|it| (&it.member, &it.subject)))
+    /// Returns whether `path` lies in something that differs or could not be compared, on any member.
+    pub(super) fn mentions(&self, path: &str) -> bool {
+        let mut differences = self.differences.iter().chain(&self.accepted);
+        differences.any(|difference| difference.subject.contains(path))
+            || self.not_compared.iter().any(|gap| gap.subject.contains(path))
+    }
+
+    /// Returns whether anything could not be compared on `member`.
+    pub(super) fn has_gaps(&self, member: &str) -> bool {
+        self.not_compared.iter().any(|gap| gap.member == member)
+    }
+
+    /// Returns whether a member's definition of `subject` was found to differ from the source's.
+    pub(super) fn has_different_definition(&self, member: &str, subject: &Subject) -> bool {
+        self.differences.iter().any(|difference| {
+            difference.kind == Kind::Definition && difference.member == member && difference.subject == *subject
+        })
     }
 
     /// Returns whether a member's rows at `path` differ, or could not be compared.
     pub(super) fn has_rows_in_question(&self, member: &str, path: &str) -> bool {
-        let mut rows = self.differences.iter().filter(|it| it.kind != Kind::Definition);
-        rows.any(|it| it.member == member && it.subject.contains(path))
-            || self
-                .not_compared
-                .iter()
-                .any(|it| it.member == member && it.subject.contains(path))
+        let rows_differ = self.differences.iter().any(|difference| {
+            difference.kind != Kind::Definition && difference.member == member && difference.subject.contains(path)
+        });
+        rows_differ || self.not_compared.iter().any(|gap| gap.affects(member, path))
     }
 
+    /// Sorts the differences, and sets the verdict.
     pub(super) fn conclude(&mut self) {
-        // The text lists only the first ones.
+        // Rows come before definitions, because the text lists only the first differences.
         self.differences
             .sort_by_key(|difference| difference.kind == Kind::Definition);
-        self.result = match (self.differences.is_empty(), self.not_compared.is_empty()) {
-            (false, _) => Verdict::Different,
-            (true, false) => Verdict::Incomplete,
-            (true, true) => Verdict::Equal,
+
+        self.result = if !self.differences.is_empty() {
+            Verdict::Different
+        } else if !self.not_compared.is_empty() {
+            Verdict::Incomplete
+        } else {
+            Verdict::Equal
         };
     }
 
@@ -224,6 +268,7 @@ impl Report {
         }
     }
 
+    /// Returns the report as `verify` prints it without `--json`.
     pub(crate) fn text(&self) -> String {
         let mut lines: Vec<String> = self.excluded.iter().map(|what| format!("excluded: {what}")).collect();
         for Gap { member, subject, why } in &self.not_compared {
@@ -235,6 +280,7 @@ impl Report {
         {
             lines.push(format!("accepted on {member}: {}: {what}", subject.object));
         }
+
         lines.extend(self.differences.iter().take(MAX_LISTED).flat_map(Difference::lines));
         if self.differences.len() > MAX_LISTED {
             lines.push(format!(
@@ -242,21 +288,24 @@ impl Report {
                 self.differences.len() - MAX_LISTED
             ));
         }
+
         for member in &self.members {
-            let verdict = match self.differences.iter().any(|it| it.member == *member) {
-                true => "differs from",
-                false if self.not_compared.iter().any(|it| it.member == *member) => "was not fully compared with",
-                false => "is equal to",
+            let differs = self.differences.iter().any(|difference| difference.member == *member);
+            let verdict = if differs {
+                "differs from"
+            } else if self.has_gaps(member) {
+                "was not fully compared with"
+            } else {
+                "is equal to"
             };
             lines.push(format!("{member} {verdict} {}", self.source));
         }
         lines.push(format!("tables read: {}", self.tables));
-        lines.extend(
-            self.findings
-                .first()
-                .map(|_| "\non record, from this run and earlier ones:".to_owned()),
-        );
-        lines.extend(self.findings.iter().map(ToString::to_string));
+
+        if !self.findings.is_empty() {
+            lines.push("\non record, from this run and earlier ones:".to_owned());
+            lines.extend(self.findings.iter().map(ToString::to_string));
+        }
         lines.join("\n") + "\n"
     }
 }

@@ -13,7 +13,8 @@ use tokio::time::{Instant, sleep};
 
 use super::report::{Difference, Gap, Report, Subject};
 use super::roles::Roles;
-use crate::mysql::checksum::reader::{Digests, Key, MAX_STATEMENT_TIME, Query, Reader, is_transient};
+use super::suspects::{CONFIRMATIONS, Mismatch, Outcome, Suspects};
+use crate::mysql::checksum::reader::{Key, MAX_STATEMENT_TIME, Query, Reader, is_transient};
 use crate::mysql::connection::error::{MysqlError, code};
 use crate::operations::Reporter;
 use mysql_ha_core::model::gtid::GtidSet;
@@ -23,13 +24,16 @@ use mysql_ha_core::verification::Kind;
 /// The source's index in [`Comparison::servers`].
 pub(super) const SOURCE: usize = 0;
 
-/// Three rounds prove a difference, unless the source changes and changes back between its reads. An item that does so
-/// at random passes this many with a probability of at most one in a million.
-const CONFIRMATIONS: u32 = 10;
+/// The first member's index in [`Comparison::servers`].
+pub(super) const FIRST_MEMBER: usize = SOURCE + 1;
 
-/// Keeps the retries of a statement that meets DDL from being a load themselves.
+/// A differing object is not announced again if it is among this many of the latest differences.
+const RECENT_DIFFERENCES: usize = 100;
+
+/// The pause before a statement that collided with DDL is retried. It keeps the retries from loading the server.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
+/// The source or a member, with its connection.
 pub(super) struct Server {
     pub name: String,
     pub reader: Reader,
@@ -39,237 +43,233 @@ pub(super) struct Server {
     pub is_lost: bool,
 }
 
+impl Server {
+    pub(super) fn new(name: &str, reader: Reader, filters: Vec<String>) -> Self {
+        Self {
+            name: name.to_owned(),
+            reader,
+            filters,
+            is_lost: false,
+        }
+    }
+}
+
 /// Why a step could not be completed.
 pub(super) enum Failure {
+    /// A statement has failed on the server with this index.
     Mysql(usize, MysqlError),
-    /// This server makes no progress towards the source's position.
+    /// The server with this index makes no progress towards the source's position.
     Stalled(usize),
     /// The source may no longer be the source.
     Ended(Message),
 }
 
-/// An item in which a member differs.
-pub(super) struct Mismatch {
-    pub key: Key,
-    pub on_source: Option<u64>,
-    pub on_member: Option<u64>,
+/// What each server has returned in one round.
+pub(super) struct Round<T> {
+    pub on_source: T,
+    /// The members' results, by their index.
+    pub on_members: BTreeMap<usize, T>,
 }
 
-/// Returns how a member differs in a row with these digests.
-pub(super) fn row_kind(on_source: Option<u64>, on_member: Option<u64>) -> Kind {
-    match (on_source, on_member) {
-        (_, None) => Kind::MissingRows,
-        (None, _) => Kind::ExtraRows,
-        _ => Kind::ChangedRows,
-    }
+/// The result of [`Comparison::converge`].
+pub(super) struct Converged {
+    /// Every key that the source had in the first round.
+    pub source_keys: Vec<Key>,
+    /// The outcome on each member that was not found to be equal, by its index.
+    pub outcomes: BTreeMap<usize, Outcome>,
 }
 
-/// The result of a query on one member.
-#[derive(Default)]
-pub(super) struct Outcome {
-    pub mismatches: Vec<Mismatch>,
-    /// The items that kept changing, and were never seen to be equal.
-    pub undecided: Vec<Key>,
-}
-
-/// An item that has not been seen to be equal yet.
-#[derive(Default)]
-struct Suspect {
-    on_source: Vec<Option<u64>>,
-    on_member: Vec<Option<u64>>,
-    /// The last values on the source and the member, and in how many rounds in a row they were read.
-    last: ([Option<u64>; 2], u32),
-}
-
-impl Suspect {
-    /// Takes the values of a round, and returns whether the item is still a suspect.
-    fn observe(&mut self, values: [Option<u64>; 2]) -> bool {
-        for (seen, value) in [&mut self.on_source, &mut self.on_member].into_iter().zip(values) {
-            seen.extend((!seen.contains(&value)).then_some(value));
-        }
-        self.last = (values, if self.last.0 == values { self.last.1 + 1 } else { 1 });
-        !self.on_source.contains(&values[1]) && !self.on_member.contains(&values[0])
-    }
-
-    fn is_confirmed(&self) -> bool {
-        self.last.1 >= CONFIRMATIONS
-    }
-}
-
-/// One run of `verify`.
+/// One run of `verify`. Its methods identify a server or a member by its index in `servers`.
 pub(super) struct Comparison<'a> {
+    /// The source, followed by the members.
     pub servers: Vec<Server>,
     pub roles: &'a mut Roles,
     pub report: &'a mut Report,
     pub reporter: &'a dyn Reporter,
     /// `--timeout`.
     pub timeout: Duration,
-    /// The secret of this run.
+    /// The random key of this run's hashes.
     pub secret: RandomState,
 }
 
 impl Comparison<'_> {
-    /// Returns the members that still take part, and that `is_wanted` accepts.
-    pub(super) fn members(&self, is_wanted: impl Fn(usize) -> bool) -> Vec<usize> {
-        (SOURCE + 1..self.servers.len())
-            .filter(|it| !self.servers[*it].is_lost && is_wanted(*it))
+    pub(super) fn reader(&mut self, server: usize) -> &mut Reader {
+        &mut self.servers[server].reader
+    }
+
+    /// Returns the members that still take part, in ascending order.
+    pub(super) fn active_members(&self) -> Vec<usize> {
+        (FIRST_MEMBER..self.servers.len())
+            .filter(|&member| !self.servers[member].is_lost)
             .collect()
     }
 
-    /// Runs a round. Returns the source's result, and then those of `members`, which are in ascending order.
+    /// Returns those of `members` that still take part, in ascending order.
+    pub(super) fn active_among(&self, members: &[usize]) -> Vec<usize> {
+        let mut active = self.active_members();
+        active.retain(|member| members.contains(member));
+        active
+    }
+
+    /// Runs a round on the source and on `members`, concurrently. Each server waits until it has executed what the
+    /// source has now, and then `read` is called with its index and its connection.
     ///
     /// The wait also paces the comparison, which never gets ahead of the slowest member.
     pub(super) async fn round<T>(
         &mut self,
         members: &[usize],
         read: impl AsyncFn(usize, &mut Reader) -> Result<T, MysqlError>,
-    ) -> Result<(T, Vec<T>), Failure> {
+    ) -> Result<Round<T>, Failure> {
         self.roles.check().map_err(Failure::Ended)?;
-        let position = self.servers[SOURCE]
-            .reader
+        let position = self
+            .reader(SOURCE)
             .position()
             .await
-            .map_err(|it| Failure::Mysql(SOURCE, it))?;
-        let (timeout, reporter, position, read) = (self.timeout, self.reporter, &position, &read);
-        let servers = self
-            .servers
-            .iter_mut()
-            .enumerate()
-            .filter(|(it, _)| *it == SOURCE || members.contains(it));
-        let reads = servers.map(|(index, server)| async move {
-            catch_up(index, server, position, timeout, reporter).await?;
-            read(index, &mut server.reader)
-                .await
-                .map_err(|error| Failure::Mysql(index, error))
-        });
-        let mut results = join_all(reads).await.into_iter().collect::<Result<Vec<T>, _>>()?;
-        Ok((results.remove(SOURCE), results))
+            .map_err(|error| Failure::Mysql(SOURCE, error))?;
+
+        let catch_up_and_read = async |index: usize, server: &mut Server| {
+            catch_up(index, server, &position, self.timeout, self.reporter).await?;
+            match read(index, &mut server.reader).await {
+                Ok(result) => Ok((index, result)),
+                Err(error) => Err(Failure::Mysql(index, error)),
+            }
+        };
+        let mut reads = Vec::new();
+        for (index, server) in self.servers.iter_mut().enumerate() {
+            if index == SOURCE || members.contains(&index) {
+                reads.push(catch_up_and_read(index, server));
+            }
+        }
+
+        let mut results: BTreeMap<usize, T> = join_all(reads).await.into_iter().collect::<Result<_, _>>()?;
+        let on_source = results.remove(&SOURCE).expect("the source takes part in every round");
+        Ok(Round {
+            on_source,
+            on_members: results,
+        })
     }
 
-    /// Repeats `query` until each item that `is_wanted` on a member is equal or differs, or the timeout has passed.
-    /// Also returns every key that the source had in the first round.
+    /// Repeats `query` in rounds until each of its items is known to be equal or to differ, or the timeout has passed.
+    ///
+    /// An item that is unequal in the first round is ignored unless `is_wanted` accepts the member, the item's key and
+    /// the kind of difference.
     pub(super) async fn converge(
         &mut self,
         members: &[usize],
         query: &Query,
         is_wanted: impl Fn(usize, &Key, Kind) -> bool,
-    ) -> Result<(Vec<Key>, BTreeMap<usize, Outcome>), Failure> {
-        let (deadline, read) = (Instant::now() + self.timeout, async |_, reader: &mut Reader| {
-            reader.digests(query).await
-        });
-        let values = |source: &Digests, own: &Digests, key: &Key| [source, own].map(|it| it.get(key).copied());
-        let (first, digests) = self.round(members, read).await?;
-        let mut suspects = BTreeMap::<usize, BTreeMap<Key, Suspect>>::new();
-        for (member, own) in members.iter().zip(&digests) {
-            for key in first
-                .keys()
-                .chain(own.keys())
-                .filter(|key| first.get(*key) != own.get(*key))
-            {
-                let mut suspect = Suspect::default();
-                let [on_source, on_member] = values(&first, own, key);
-                if is_wanted(*member, key, row_kind(on_source, on_member)) && suspect.observe([on_source, on_member]) {
-                    suspects.entry(*member).or_default().insert(key.clone(), suspect);
-                }
-            }
-        }
-        drop(digests);
-        for round in 1.. {
-            let open = suspects
-                .iter()
-                .filter(|(_, items)| !items.values().all(Suspect::is_confirmed));
-            let open: Vec<usize> = open.map(|(member, _)| *member).collect();
-            if open.is_empty() || (round >= CONFIRMATIONS && Instant::now() > deadline) {
+    ) -> Result<Converged, Failure> {
+        let deadline = Instant::now() + self.timeout;
+        let read_digests = async |_, reader: &mut Reader| reader.digests(query).await;
+
+        let first_round = self.round(members, read_digests).await?;
+        let mut suspects = Suspects::find(&first_round.on_source, first_round.on_members, is_wanted);
+
+        for rounds_done in 1.. {
+            let undecided_members = suspects.undecided_members();
+            if undecided_members.is_empty() {
                 break;
             }
-            let (source, digests) = self.round(&open, read).await?;
-            for (items, own) in suspects
-                .iter_mut()
-                .filter(|(member, _)| open.contains(member))
-                .zip(&digests)
-            {
-                items
-                    .1
-                    .retain(|key, suspect| suspect.observe(values(&source, own, key)));
+            // However short the timeout, there are enough rounds to confirm a difference.
+            if rounds_done >= CONFIRMATIONS && Instant::now() > deadline {
+                break;
             }
+
+            let round = self.round(&undecided_members, read_digests).await?;
+            suspects.observe_round(&round.on_source, &round.on_members);
         }
-        suspects.retain(|_, items| !items.is_empty());
-        if !suspects.is_empty() {
+
+        let outcomes = suspects.into_outcomes();
+        if !outcomes.is_empty() {
             // A new primary is ahead of the old one, which would look like a difference.
             self.roles.confirm().await.map_err(Failure::Ended)?;
         }
-        let outcome = |items: BTreeMap<Key, Suspect>| {
-            let mut outcome = Outcome::default();
-            for (key, suspect) in items {
-                let [on_source, on_member] = suspect.last.0;
-                match suspect.is_confirmed() {
-                    true => outcome.mismatches.push(Mismatch {
-                        key,
-                        on_source,
-                        on_member,
-                    }),
-                    false => outcome.undecided.push(key),
-                }
-            }
-            outcome
-        };
-        Ok((
-            first.into_keys().collect(),
-            suspects.into_iter().map(|(it, items)| (it, outcome(items))).collect(),
-        ))
+        Ok(Converged {
+            source_keys: first_round.on_source.into_keys().collect(),
+            outcomes,
+        })
     }
 
-    /// Runs one `step` of the comparison of `subject`. It repeats the step after a passing error, and without a member
-    /// that fails. Returns `None` if no member is left to compare.
+    /// Runs one `step` of the comparison of `subject` until it succeeds. Returns `None` if no member is left.
+    ///
+    /// Transient errors are retried until the timeout. After any other failure, the affected members are reported as
+    /// not compared and removed from `members`, and the step runs again without them.
     ///
     /// # Errors
-    /// Nothing more can be compared, for this reason.
+    /// Nothing more can be compared, because the source is lost or the roles may have changed.
     pub(super) async fn attempt<T>(
         &mut self,
         subject: &Subject,
         members: &mut Vec<usize>,
         mut step: impl AsyncFnMut(&mut Self, &[usize]) -> Result<T, Failure>,
     ) -> Result<Option<T>, Message> {
-        let mut deadline = None;
+        // The timeout starts at the first transient error.
+        let mut retry_deadline = None;
+        let timeout = self.timeout;
+        let mut may_retry = || Instant::now() < *retry_deadline.get_or_insert(Instant::now() + timeout);
+
         while !members.is_empty() {
-            let (server, why, is_lost) = match step(self, members).await {
+            match step(self, members).await {
                 Ok(result) => return Ok(Some(result)),
                 Err(Failure::Ended(why)) => return Err(why),
-                Err(Failure::Mysql(_, error))
-                    if is_transient(&error)
-                        && Instant::now() < *deadline.get_or_insert(Instant::now() + self.timeout) =>
-                {
-                    sleep(RETRY_DELAY).await;
-                    continue;
+                Err(Failure::Mysql(server, error)) => {
+                    if is_transient(&error) && may_retry() {
+                        sleep(RETRY_DELAY).await;
+                    } else if error.is_connection_broken() {
+                        self.give_up_server(server, subject, members, describe(&error)).await?;
+                    } else {
+                        self.give_up_subject(server, subject, members, describe(&error));
+                    }
                 }
-                Err(Failure::Mysql(server, error)) => (server, describe(&error), error.is_connection_broken()),
                 Err(Failure::Stalled(server)) => {
-                    let (name, seconds) = (&self.servers[server].name, self.timeout.as_secs());
+                    let name = &self.servers[server].name;
+                    let seconds = timeout.as_secs();
                     let why = Message::new(format!("{name} has executed no transaction for {seconds} s"))
                         .with_hint("see 'mysql-ha-agent status', or raise --timeout");
-                    (server, why, true)
+                    self.give_up_server(server, subject, members, why).await?;
                 }
-            };
-            // A role change closes connections, and is the better explanation.
-            if is_lost {
-                self.roles.confirm().await?;
-            }
-            if server == SOURCE && is_lost {
-                return Err(why);
-            }
-            let rest = Subject::new(format!("{} and the rest", subject.object), "");
-            for member in members.extract_if(.., |member| server == SOURCE || *member == server) {
-                self.servers[member].is_lost = is_lost;
-                self.add_gap(
-                    member,
-                    if is_lost { rest.clone() } else { subject.clone() },
-                    why.clone(),
-                );
             }
         }
         Ok(None)
     }
 
+    /// Takes a server that has stopped answering or replicating out of `members`, and out of the rest of the run.
+    ///
+    /// # Errors
+    /// The server is the source, or the roles may have changed.
+    async fn give_up_server(
+        &mut self,
+        server: usize,
+        subject: &Subject,
+        members: &mut Vec<usize>,
+        why: Message,
+    ) -> Result<(), Message> {
+        // A role change closes connections, and is the better explanation.
+        self.roles.confirm().await?;
+        if server == SOURCE {
+            return Err(why);
+        }
+
+        if let Some(position) = members.iter().position(|member| *member == server) {
+            members.remove(position);
+            self.servers[server].is_lost = true;
+
+            let rest = Subject::everything(format!("{} and the rest", subject.object));
+            self.add_gap(server, rest, why);
+        }
+        Ok(())
+    }
+
+    /// Reports `subject` as not compared on the `server` that cannot read it, and takes that server out of `members`.
+    /// If it is the source, this applies to all of `members`. They still take part in the rest of the run.
+    fn give_up_subject(&mut self, server: usize, subject: &Subject, members: &mut Vec<usize>, why: Message) {
+        for member in members.extract_if(.., |member| server == SOURCE || *member == server) {
+            self.servers[member].is_lost = false;
+            self.add_gap(member, subject.clone(), why.clone());
+        }
+    }
+
+    /// Reports that `subject` could not be compared on `member`.
     pub(super) fn add_gap(&mut self, member: usize, subject: Subject, why: Message) {
         let member = self.servers[member].name.clone();
         self.reporter
@@ -277,7 +277,15 @@ impl Comparison<'_> {
         self.report.not_compared.push(Gap { member, subject, why });
     }
 
-    /// Adds a difference, and returns it for the details. `mismatches` is empty if its rows were not read.
+    /// Reports that `subject` could not be compared on any member that still takes part.
+    pub(super) fn add_gap_on_all_members(&mut self, subject: &Subject, why: &Message) {
+        for member in self.active_members() {
+            self.add_gap(member, subject.clone(), why.clone());
+        }
+    }
+
+    /// Reports a difference, and returns it so that the caller can add details. `mismatches` is empty if the affected
+    /// rows were not read.
     pub(super) fn add_difference(
         &mut self,
         member: usize,
@@ -286,25 +294,16 @@ impl Comparison<'_> {
         what: String,
         mismatches: &[Mismatch],
     ) -> &mut Difference {
-        let (member, all) = (self.servers[member].name.clone(), &mut self.report.differences);
-        if !all
-            .iter()
-            .rev()
-            .take(100)
-            .any(|other| other.member == member && other.subject == subject)
-        {
+        let member = self.servers[member].name.clone();
+
+        let mut recent = self.report.differences.iter().rev().take(RECENT_DIFFERENCES);
+        let is_announced = recent.any(|earlier| earlier.member == member && earlier.subject == subject);
+        if !is_announced {
             self.reporter.note(&format!("{member}: {} differs", subject.object));
         }
-        // Rows that were not read may differ between the members, so none of them is a copy of another.
-        let fingerprint = match (kind, mismatches) {
-            (Kind::ExtraRows | Kind::ChangedRows, []) => self.secret.hash_one((&member, &what)),
-            (_, []) => self.secret.hash_one(&what),
-            _ => mismatches
-                .iter()
-                .map(|it| self.secret.hash_one((&it.key, it.on_member)))
-                .fold(0, u64::wrapping_add),
-        };
-        all.push(Difference {
+
+        let fingerprint = self.fingerprint(&member, kind, &what, mismatches);
+        self.report.differences.push(Difference {
             record_name: subject.path.clone(),
             member,
             subject,
@@ -316,11 +315,27 @@ impl Comparison<'_> {
             keys: Vec::new(),
             fingerprint,
         });
-        all.last_mut().expect("one was just added")
+        self.report.differences.last_mut().expect("one was just added")
+    }
+
+    /// Returns a hash that is equal for members that are known to differ from the source in the same way.
+    fn fingerprint(&self, member: &str, kind: Kind, what: &str, mismatches: &[Mismatch]) -> u64 {
+        if !mismatches.is_empty() {
+            return mismatches
+                .iter()
+                .map(|mismatch| self.secret.hash_one((&mismatch.key, mismatch.on_member)))
+                .fold(0, u64::wrapping_add);
+        }
+
+        match kind {
+            // Rows that were not read may differ between the members, so each member gets a different hash.
+            Kind::ExtraRows | Kind::ChangedRows => self.secret.hash_one((member, what)),
+            Kind::MissingRows | Kind::Definition => self.secret.hash_one(what),
+        }
     }
 }
 
-/// Waits until `server` has executed `position`, for as long as it makes progress.
+/// Waits until `server` has executed `position`. Fails if it makes no progress for `timeout`.
 async fn catch_up(
     index: usize,
     server: &mut Server,
@@ -328,24 +343,33 @@ async fn catch_up(
     timeout: Duration,
     reporter: &dyn Reporter,
 ) -> Result<(), Failure> {
-    let (mut fewest, mut since) = (u64::MAX, Instant::now());
+    let mut smallest_backlog = u64::MAX;
+    let mut last_progress = Instant::now();
+
     loop {
-        match server
+        let backlog = server
             .reader
             .catch_up(position)
             .await
-            .map_err(|error| Failure::Mysql(index, error))?
-        {
-            0 => return Ok(()),
-            left if left < fewest => (fewest, since) = (left, Instant::now()),
-            _ if since.elapsed() >= timeout => return Err(Failure::Stalled(index)),
-            _ => {}
+            .map_err(|error| Failure::Mysql(index, error))?;
+        if backlog == 0 {
+            return Ok(());
         }
-        reporter.progress(&format!("waiting for {} to execute {fewest} transactions", server.name));
+
+        if backlog < smallest_backlog {
+            smallest_backlog = backlog;
+            last_progress = Instant::now();
+        } else if last_progress.elapsed() >= timeout {
+            return Err(Failure::Stalled(index));
+        }
+        reporter.progress(&format!(
+            "waiting for {} to execute {smallest_backlog} transactions",
+            server.name
+        ));
     }
 }
 
-/// The hints of these errors are about the local server.
+/// Describes an error for the report. Drops the error's usual hints, because they are about the local server.
 pub(super) fn describe(error: &MysqlError) -> Message {
     if error.code() != Some(code::QUERY_TIMEOUT) {
         return Message::new(error.message().text());
@@ -356,33 +380,4 @@ pub(super) fn describe(error: &MysqlError) -> Message {
         MAX_STATEMENT_TIME.as_secs()
     );
     Message::new(problem).with_hint("see docs/guides/verify.md#limits")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns the verdict on an item with these values on the source and the member: equal, differs, or neither yet.
-    fn verdict(rounds: impl IntoIterator<Item = [u64; 2]>) -> Option<bool> {
-        let mut suspect = Suspect::default();
-        match rounds.into_iter().all(|values| suspect.observe(values.map(Some))) {
-            true => suspect.is_confirmed().then_some(false),
-            false => Some(true),
-        }
-    }
-
-    #[test]
-    fn a_counter_is_equal_once_both_sides_have_shown_one_value() {
-        assert_eq!(verdict([[2, 1], [5, 3], [8, 5]]), Some(true));
-        assert_eq!(verdict([[2, 4], [4, 6]]), Some(true));
-        assert_eq!(verdict((0..100).map(|count| [2 * count, 2 * count + 1])), None);
-    }
-
-    #[test]
-    fn only_unchanged_values_confirm_a_difference() {
-        let unchanged = |rounds| std::iter::repeat_n([1, 2], rounds);
-        assert_eq!(verdict(unchanged(9)), None);
-        assert_eq!(verdict(unchanged(10)), Some(false));
-        assert_eq!(verdict(unchanged(9).chain([[3, 2]]).chain(unchanged(9))), None);
-    }
 }
