@@ -23,17 +23,20 @@ impl Applications {
     /// Starts both applications and a router. Each sleeps for `pause` between writes.
     pub async fn start(cluster: &Cluster, pause: Duration) -> Self {
         let progress = [Progress::new(pause), Progress::new(pause)];
-        let [by_library, by_router] = progress.clone();
+        let [library_progress, router_progress] = progress.clone();
+
         let primary = GroupDataSource::new(&ZkWatcher::start(options(cluster)), app(), ActiveDsSelector);
         let pool = ConnectionPool::new(primary, PoolOptions::default().ending_when_lost());
+
         let router = cluster.start_router(json!({}));
         wait_for("the router forwards to the primary", LIMIT, async || {
             router.writes().await.map(drop).map_err(|error| error.to_string())
         })
         .await;
+
         let tasks = [
-            tokio::spawn(with_the_library(pool, by_library)),
-            tokio::spawn(with_the_router(router, by_router)),
+            tokio::spawn(write_through_library(pool, library_progress)),
+            tokio::spawn(write_through_router(router, router_progress)),
         ];
         Self { progress, tasks }
     }
@@ -42,23 +45,23 @@ impl Applications {
     pub async fn wait_for_progress(&self) {
         for (progress, which) in self.progress.iter().zip(["library", "router"]) {
             let before = progress.so_far();
-            wait_for(
-                &format!("the application using the {which} makes progress"),
-                LIMIT,
-                async || match progress.so_far() - before {
-                    20.. => Ok(()),
-                    more => Err(format!("{more} more rows")),
-                },
-            )
+            let what = format!("the application using the {which} makes progress");
+            wait_for(&what, LIMIT, async || {
+                let more = progress.so_far() - before;
+                if more < 20 {
+                    return Err(format!("{more} more rows"));
+                }
+                Ok(())
+            })
             .await;
         }
     }
 
     /// Stops both after their current write. Panics if either saw an unexpected error.
     pub async fn stop(self) -> [Arc<Progress>; 2] {
-        self.progress
-            .iter()
-            .for_each(|progress| progress.ends.store(true, Ordering::Relaxed));
+        for progress in &self.progress {
+            progress.stop_requested.store(true, Ordering::Relaxed);
+        }
         for application in self.tasks {
             application.await.expect("the application saw no error");
         }
@@ -69,23 +72,24 @@ impl Applications {
 /// An application's progress and stop flag.
 pub struct Progress {
     /// The first row id of this application's range.
-    first: u64,
+    first_id: u64,
     pause: Duration,
     answers: Mutex<Vec<Instant>>,
     refused: AtomicU64,
-    ends: AtomicBool,
+    stop_requested: AtomicBool,
 }
 
 impl Progress {
     fn new(pause: Duration) -> Arc<Self> {
-        static NEXT: AtomicU64 = AtomicU64::new(1 << 40);
-        let first = NEXT.fetch_add(1 << 32, Ordering::Relaxed);
+        const IDS_PER_APPLICATION: u64 = 1 << 32;
+        static NEXT_FIRST_ID: AtomicU64 = AtomicU64::new(1 << 40);
+
         Arc::new(Self {
-            first,
+            first_id: NEXT_FIRST_ID.fetch_add(IDS_PER_APPLICATION, Ordering::Relaxed),
             pause,
             answers: Mutex::default(),
             refused: AtomicU64::new(0),
-            ends: AtomicBool::new(false),
+            stop_requested: AtomicBool::new(false),
         })
     }
 
@@ -99,6 +103,7 @@ impl Progress {
         self.refused.load(Ordering::Relaxed)
     }
 
+    /// Returns the number of acknowledged writes.
     pub fn so_far(&self) -> u64 {
         self.answers().len() as u64
     }
@@ -107,68 +112,77 @@ impl Progress {
     pub fn count(&self) -> String {
         format!(
             "SELECT COUNT(*) FROM app.t WHERE id BETWEEN {} AND {}",
-            self.first,
-            self.first + self.so_far() - 1
+            self.first_id,
+            self.first_id + self.so_far() - 1
         )
     }
 
-    fn is_over(&self) -> bool {
-        self.ends.load(Ordering::Relaxed)
+    fn should_stop(&self) -> bool {
+        self.stop_requested.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the connection was lost, or the server is disabling writes before `topology` shows it.
-    fn is_closing(&self, error: &Error) -> bool {
-        let Error::Server(output) = error else {
+    /// Returns whether the connection was lost, or the server is disabling writes before `topology` shows it. Counts
+    /// every error from the server in [`Self::refused`].
+    fn tolerate(&self, error: &Error) -> bool {
+        const SERVER_SHUTDOWN: u16 = 1053;
+        const READ_ONLY: u16 = 1290;
+        const QUERY_INTERRUPTED: u16 = 1317;
+        const OFFLINE: u16 = 3032;
+        const SESSION_KILLED: u16 = 3169;
+
+        let Error::Server(refusal) = error else {
             return error.is_fatal();
         };
+
         self.refused.fetch_add(1, Ordering::Relaxed);
-        [1053, 1290, 1317, 3032, 3169].contains(&output.code)
+        [SERVER_SHUTDOWN, READ_ONLY, QUERY_INTERRUPTED, OFFLINE, SESSION_KILLED].contains(&refusal.code)
     }
 
-    fn next(&self) -> String {
+    /// Returns the statement that inserts the next row. It is safe to repeat.
+    fn next_insert(&self) -> String {
         format!(
             "INSERT INTO t (id) VALUES ({}) ON DUPLICATE KEY UPDATE id = id",
-            self.first + self.so_far()
+            self.first_id + self.so_far()
         )
     }
 
-    async fn wrote(&self) {
+    async fn record_write_and_pause(&self) {
         self.answers().push(Instant::now());
         tokio::time::sleep(self.pause).await;
     }
 }
 
 /// Writes through the client library, which must hide every error.
-async fn with_the_library(pool: ConnectionPool, progress: Arc<Progress>) {
-    while !progress.is_over() {
-        let row = progress.next();
+async fn write_through_library(pool: ConnectionPool, progress: Arc<Progress>) {
+    while !progress.should_stop() {
+        let insert = progress.next_insert();
         let written = run(&pool, Work::idempotent().within(LIMIT), |mut transaction| {
-            let row = row.clone();
-            async move { transaction.query_drop(row).await }
+            let insert = insert.clone();
+            async move { transaction.query_drop(insert).await }
         });
         written.await.expect("a waiting client sees no error");
-        progress.wrote().await;
+        progress.record_write_and_pause().await;
     }
 }
 
 /// Writes through the router. When the primary changes, reconnects and repeats the unconfirmed write.
-async fn with_the_router(router: Router, progress: Arc<Progress>) {
-    while !progress.is_over() {
+async fn write_through_router(router: Router, progress: Arc<Progress>) {
+    while !progress.should_stop() {
         let mut conn = match router.writes().await {
             Ok(conn) => conn,
             Err(error) => {
                 assert!(
-                    progress.is_closing(&error),
+                    progress.tolerate(&error),
                     "the router must hold a new connection until it can forward it: {error}"
                 );
                 continue;
             }
         };
-        while !progress.is_over() {
-            match conn.query_drop(progress.next()).await {
-                Ok(()) => progress.wrote().await,
+        while !progress.should_stop() {
+            match conn.query_drop(progress.next_insert()).await {
+                Ok(()) => progress.record_write_and_pause().await,
                 Err(error) => {
-                    assert!(progress.is_closing(&error), "{error}");
+                    assert!(progress.tolerate(&error), "{error}");
                     break;
                 }
             }

@@ -25,6 +25,7 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
         params.distinguished_name.push(DnType::CommonName, name);
+
         let key = KeyPair::generate().unwrap();
         let pem = params.self_signed(&key).unwrap().pem();
         Self {
@@ -33,7 +34,7 @@ impl Authority {
         }
     }
 
-    /// A valid certificate for these names and addresses.
+    /// Issues a certificate for these names and addresses that is valid for a year.
     pub fn sign(&self, names: &[&str]) -> Signed {
         self.sign_until(names, SystemTime::now() + Duration::from_secs(365 * 24 * 3600))
     }
@@ -49,6 +50,7 @@ impl Authority {
         params.distinguished_name.push(DnType::CommonName, names[0]);
         params.not_before = date_time_ymd(2000, 1, 1);
         params.not_after = end.into();
+
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap().pem();
         Signed {
@@ -67,7 +69,8 @@ impl Signed {
     /// Writes `<name>-cert.pem` and `<name>-key.pem`, and returns their paths.
     pub fn write(&self, folder: &Path, name: &str) -> (PathBuf, PathBuf) {
         let certificate = write(folder, &format!("{name}-cert.pem"), &self.certificate);
-        (certificate, write(folder, &format!("{name}-key.pem"), &self.key))
+        let key = write(folder, &format!("{name}-key.pem"), &self.key);
+        (certificate, key)
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::cluster::Cluster;
 use super::host::Host;
-use super::writer::Written;
+use super::written::Written;
 
 /// Polls `condition` until it returns `Ok`. Panics with its last error after `limit`, which is a test timeout and not a
 /// performance requirement.
@@ -46,6 +46,7 @@ async fn poll_every<T>(
 /// Asserts that every acknowledged write is on the primary and reaches all its replicas.
 pub async fn assert_nothing_lost(cluster: &Cluster, written: &Written) {
     let acknowledged = written.acknowledged_ids();
+
     let primary = cluster.writable_host().await;
     let missing = missing(&primary, &acknowledged)
         .await
@@ -58,6 +59,7 @@ pub async fn assert_nothing_lost(cluster: &Cluster, written: &Written) {
         primary.name,
         written.describe(&missing)
     );
+
     for replica in cluster.replicas_of(&primary.name).await {
         let what = format!("every acknowledged write is on the replica {}", replica.name);
         wait_for(&what, Duration::from_secs(30), async || {
@@ -77,27 +79,22 @@ pub async fn assert_nothing_lost(cluster: &Cluster, written: &Written) {
 pub async fn next_heartbeat(host: &Host) {
     const SEQUENCE: &str = "SELECT MAX(sequence) FROM mysql_ha.heartbeat WHERE server_uuid = @@server_uuid";
     let before: Option<u64> = host.value(SEQUENCE).await;
-    wait_for(
-        &format!("a heartbeat is committed on {}", host.name),
-        Duration::from_secs(30),
-        async || {
-            match host.try_query::<(Option<u64>,)>(SEQUENCE).await?.first() {
-                // Any change counts, because a restarted agent resets the sequence.
-                Some((now,)) if *now != before => Ok(()),
-                _ => Err(format!("still {before:?}")),
-            }
-        },
-    )
+
+    let what = format!("a heartbeat is committed on {}", host.name);
+    wait_for(&what, Duration::from_secs(30), async || {
+        let rows = host.try_query::<(Option<u64>,)>(SEQUENCE).await?;
+        match rows.first() {
+            // Any change counts, because a restarted agent resets the sequence.
+            Some((sequence,)) if *sequence != before => Ok(()),
+            _ => Err(format!("still {before:?}")),
+        }
+    })
     .await;
 }
 
 /// Returns the row ids that the server lacks.
 pub async fn missing(host: &Host, ids: &BTreeSet<u64>) -> Result<BTreeSet<u64>, String> {
-    let present: BTreeSet<u64> = host
-        .try_query::<(u64,)>("SELECT id FROM app.t")
-        .await?
-        .into_iter()
-        .map(|row| row.0)
-        .collect();
+    let rows = host.try_query::<(u64,)>("SELECT id FROM app.t").await?;
+    let present: BTreeSet<u64> = rows.into_iter().map(|(id,)| id).collect();
     Ok(ids.difference(&present).copied().collect())
 }

@@ -1,7 +1,7 @@
 //! A real name server for the hook `dns-name`.
 
 use std::net::{TcpListener, UdpSocket};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -19,48 +19,50 @@ const KEY: &str = "key \"mysql-ha\" { algorithm hmac-sha256; secret \"bm90IGEgc2
 const ZONE: &str = "$TTL 60\n@ SOA ns hostmaster 1 60 60 60 60\n@ NS ns\nns A 127.0.0.1\ndb A 192.0.2.9\n";
 
 impl Bind {
+    /// Installs BIND if necessary, starts it on a free port and waits until it answers.
     pub fn start() -> Self {
-        assert!(
-            Command::new(repository().join("tests/servers"))
-                .arg("tools")
-                .status()
-                .unwrap()
-                .success()
-        );
+        let installation = Command::new(repository().join("tests/servers"))
+            .arg("tools")
+            .status()
+            .unwrap();
+        assert!(installation.success());
+
         let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join(name);
+        let path_of = |name: &str| folder.path().join(name);
         let port = free_port();
-        std::fs::write(at("key"), KEY).unwrap();
-        std::fs::write(at("zone"), ZONE).unwrap();
-        let config = format!(
-            "{KEY}options {{ directory \"{0}\"; pid-file none; session-keyfile none; recursion no; dnssec-validation no;\n\
-             listen-on port {port} {{ 127.0.0.1; }}; listen-on-v6 {{ none; }}; }};\ncontrols {{ }};\n\
-             zone example.org {{ type primary; file \"zone\"; update-policy {{ grant mysql-ha name db.example.org A AAAA CNAME; }}; }};\n",
-            folder.path().display()
-        );
-        std::fs::write(at("named.conf"), config).unwrap();
-        let log = std::fs::File::create(at("log")).unwrap();
+        std::fs::write(path_of("key"), KEY).unwrap();
+        std::fs::write(path_of("zone"), ZONE).unwrap();
+        std::fs::write(path_of("named.conf"), named_conf(folder.path(), port)).unwrap();
+
+        let log = std::fs::File::create(path_of("log")).unwrap();
         let process = Command::new(repository().join("target/servers/bin/named"))
             .args(["-g", "-n", "1", "-c"])
-            .arg(at("named.conf"))
+            .arg(path_of("named.conf"))
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log)
             .spawn()
             .unwrap();
+
         let mut bind = Self { process, folder, port };
+        bind.wait_until_ready();
+        bind
+    }
+
+    /// Waits until the server resolves the initial record of [`ZONE`]. Panics if it exits or takes too long.
+    fn wait_until_ready(&mut self) {
         let since = Instant::now();
-        while bind.address("db") != "192.0.2.9" {
-            let log = std::fs::read_to_string(bind.path("log")).unwrap();
-            assert!(bind.process.try_wait().unwrap().is_none(), "named exited:\n{log}");
+        while self.address("db") != "192.0.2.9" {
+            let log = std::fs::read_to_string(self.path("log")).unwrap();
+            assert!(self.process.try_wait().unwrap().is_none(), "named exited:\n{log}");
             assert!(
                 since.elapsed() < Duration::from_secs(30),
                 "named does not answer:\n{log}"
             );
         }
-        bind
     }
 
+    /// Returns the path of a file in the server's directory, such as `key`.
     pub fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
@@ -88,6 +90,17 @@ impl Drop for Bind {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
+}
+
+/// Returns BIND's configuration.
+fn named_conf(folder: &Path, port: u16) -> String {
+    format!(
+        "{KEY}options {{ directory \"{0}\"; pid-file none; session-keyfile none; recursion no; dnssec-validation no;\n\
+         listen-on port {port} {{ 127.0.0.1; }}; listen-on-v6 {{ none; }}; }};\ncontrols {{ }};\n\
+         zone example.org {{ type primary; file \"zone\"; \
+         update-policy {{ grant mysql-ha name db.example.org A AAAA CNAME; }}; }};\n",
+        folder.display()
+    )
 }
 
 /// Returns a port that is free for both TCP and UDP.

@@ -20,16 +20,22 @@ const PAGES: &[&str] = &[
     "docs/guides/verify.md",
 ];
 
-/// All blocks in this language.
+/// Returns the content of every block in this language.
 pub fn blocks(language: &str) -> Vec<String> {
     let root = crate::repository();
     let text: String = PAGES
         .iter()
         .map(|page| std::fs::read_to_string(root.join(page)).expect(page))
         .collect();
-    let begins = format!("```{language}\n");
-    let blocks = text.split(&begins).skip(1).filter_map(|rest| rest.split_once("\n```"));
-    blocks.map(|(block, _)| block.to_owned()).collect()
+
+    let opening_fence = format!("```{language}\n");
+    let mut blocks = Vec::new();
+    for after_fence in text.split(&opening_fence).skip(1) {
+        if let Some((block, _)) = after_fence.split_once("\n```") {
+            blocks.push(block.to_owned());
+        }
+    }
+    blocks
 }
 
 /// A documented block of commands or settings.
@@ -66,26 +72,30 @@ impl Block {
     /// Returns the arguments of the block's `N` calls of `mysql-ha-agent`.
     pub fn arguments<const N: usize>(self) -> [String; N] {
         let block = self.text();
-        let lines = block
+        let arguments: Vec<String> = block
             .lines()
-            .filter_map(|line| line.strip_prefix("mysql-ha-agent ")?.split('#').next());
-        Vec::from_iter(lines.map(|line| line.trim().to_owned()))
-            .try_into()
-            .expect("the block has that many commands")
+            .filter_map(|line| line.strip_prefix("mysql-ha-agent "))
+            .map(without_comment)
+            .collect();
+        arguments.try_into().expect("the block has that many commands")
     }
 
     /// Returns the block's two `init` commands: for the primary, and for another host.
     pub fn init_commands(self) -> [String; 2] {
         let block = self.text();
         let lines = block.lines().filter(|line| line.starts_with("mysql-ha-agent init"));
-        let commands: Vec<String> = lines
-            .map(|line| line.split('#').next().unwrap_or(line).trim().to_owned())
-            .collect();
+        let commands: Vec<String> = lines.map(without_comment).collect();
         commands.try_into().expect("the block has two commands")
     }
 }
 
-/// The only block that contains all of `parts`.
+/// Removes the trailing comment and the surrounding whitespace from a shell line.
+fn without_comment(line: &str) -> String {
+    let command = line.split('#').next().unwrap_or(line);
+    command.trim().to_owned()
+}
+
+/// Returns the block that contains all of `parts`. Panics unless there is exactly one.
 pub fn block_in(language: &str, parts: &[&str]) -> String {
     let mut found = blocks(language);
     found.retain(|block| parts.iter().all(|part| block.contains(part)));

@@ -8,25 +8,28 @@
 //! restart it has uncommitted data (ZOOKEEPER-4712, ZOOKEEPER-4785, fixed in 3.9.3). In one run, an agent's node was
 //! permanently missing on one of five servers. `check` reports this. The fix is to wipe that server's data.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::{Cluster, Host, ZOOKEEPER_PORT};
 
-/// Several session timeouts.
-const STILL: Duration = Duration::from_secs(10);
+/// The ensemble counts as stalled if nothing commits for this long, which is several session timeouts.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long one write may take before another is tried.
-const WRITE: Duration = Duration::from_secs(2);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the leader if the ensemble is stalled. Tries a write, so that idle agents are not mistaken for a stall.
 pub async fn is_stalled(cluster: &Cluster) -> Option<Arc<Host>> {
-    let (leader, before) = last_applied(cluster).await?;
-    if tokio::time::timeout(STILL, commit(cluster)).await.is_ok() {
+    let before = leader_position(cluster).await?;
+
+    let has_committed = tokio::time::timeout(STALL_TIMEOUT, commit(cluster)).await.is_ok();
+    if has_committed {
         return None;
     }
-    let (same, after) = last_applied(cluster).await?;
-    (leader.name == same.name && before == after).then_some(leader)
+
+    let after = leader_position(cluster).await?;
+    let is_unchanged = before.leader.name == after.leader.name && before.zxid == after.zxid;
+    is_unchanged.then_some(before.leader)
 }
 
 /// Retries a write until it commits.
@@ -35,45 +38,64 @@ async fn commit(cluster: &Cluster) {
         let client = cluster.tree.client().await.ok()?;
         client.set_data("/", b"", None).await.ok()
     };
-    while !matches!(tokio::time::timeout(WRITE, write()).await, Ok(Some(_))) {
+
+    loop {
+        if let Ok(Some(_)) = tokio::time::timeout(WRITE_TIMEOUT, write()).await {
+            return;
+        }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
-/// Returns the leader and its last zxid, if all servers are serving.
-async fn last_applied(cluster: &Cluster) -> Option<(Arc<Host>, String)> {
-    let mut found = None;
+/// The ensemble's leader, and the last transaction that it has applied.
+struct LeaderPosition {
+    leader: Arc<Host>,
+    zxid: String,
+}
+
+/// Returns the leader's position, or `None` if there is no leader or a member is not serving.
+async fn leader_position(cluster: &Cluster) -> Option<LeaderPosition> {
+    let mut position = None;
     for host in &cluster.members {
         let answer = cluster.four_letters(&host.name, "srvr").await.ok()?;
-        let of = |what: &str| {
-            answer
-                .lines()
-                .find_map(|line| line.strip_prefix(what))
-                .map(str::to_owned)
-        };
-        if of("Mode: ")? == "leader" {
-            found = Some((Arc::clone(host), of("Zxid: ")?));
+        let field = |prefix: &str| answer.lines().find_map(|line| line.strip_prefix(prefix));
+
+        let mode = field("Mode: ")?;
+        if mode == "leader" {
+            position = Some(LeaderPosition {
+                leader: Arc::clone(host),
+                zxid: field("Zxid: ")?.to_owned(),
+            });
         }
     }
-    found
+    position
 }
 
 /// Returns a server whose ephemeral nodes differ from all others' in two consecutive checks.
 pub async fn holds_other_data(cluster: &Cluster) -> Option<Arc<Host>> {
-    let before = differs(cluster).await?;
+    let before = find_outlier(cluster).await?;
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let after = differs(cluster).await?;
+    let after = find_outlier(cluster).await?;
     (before.name == after.name).then_some(after)
 }
 
-async fn differs(cluster: &Cluster) -> Option<Arc<Host>> {
-    let mut all = Vec::new();
+/// Returns the first member whose ephemeral nodes differ from those of every other member. Returns `None` if there is
+/// no such member, if a member does not answer, or if there are fewer than three members.
+async fn find_outlier(cluster: &Cluster) -> Option<Arc<Host>> {
+    let mut node_sets = Vec::new();
     for host in &cluster.members {
         let nodes = cluster.ephemerals(&host.name, ZOOKEEPER_PORT).await.ok()?;
-        all.push((Arc::clone(host), nodes));
+        node_sets.push(nodes);
     }
-    let like = |nodes: &BTreeSet<String>| all.iter().filter(|(_, other)| other == nodes).count();
-    all.iter()
-        .find(|(_, nodes)| like(nodes) == 1 && all.len() > 2)
-        .map(|(host, _)| Arc::clone(host))
+    if node_sets.len() < 3 {
+        return None;
+    }
+
+    for (host, nodes) in cluster.members.iter().zip(&node_sets) {
+        let is_unique = node_sets.iter().filter(|other| *other == nodes).count() == 1;
+        if is_unique {
+            return Some(Arc::clone(host));
+        }
+    }
+    None
 }

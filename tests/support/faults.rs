@@ -1,7 +1,7 @@
-//! Faults of whole hosts and of the network between them. Faults of one process: [`Host`].
+//! Faults of whole hosts and of the network between them. [`Host`] has the faults of one process.
 //!
 //! All but [`Cluster::kill_host`] and [`Cluster::start_host`] need namespaces and panic with loopback addresses; a test
-//! calls `Stage::require_namespaces` first.
+//! calls `Sandbox::require_namespaces` first.
 
 use std::path::Path;
 
@@ -34,17 +34,18 @@ impl Cluster {
     }
 
     /// Drops one direction of this host's ZooKeeper client traffic: requests (`Out`) or replies (`In`).
-    pub fn cut_zookeeper_one_way(&self, host: &str, way: Direction) {
+    pub fn cut_zookeeper_one_way(&self, host: &str, direction: Direction) {
         self.namespace(host)
-            .drop_packets(way, None, End::Theirs, ZOOKEEPER_PORT);
+            .drop_packets(direction, None, End::Theirs, ZOOKEEPER_PORT);
     }
 
     /// Drops MySQL traffic between `host` and `peer` in the given directions, whichever side connected.
-    pub fn cut_mysql(&self, host: &str, peer: &str, ways: &[Direction]) {
+    pub fn cut_mysql(&self, host: &str, peer: &str, directions: &[Direction]) {
         let address = self.host(peer).address;
-        for way in ways {
+        for direction in directions {
             for end in [End::Ours, End::Theirs] {
-                self.namespace(host).drop_packets(*way, Some(address), end, MYSQL_PORT);
+                self.namespace(host)
+                    .drop_packets(*direction, Some(address), end, MYSQL_PORT);
             }
         }
     }
@@ -54,7 +55,7 @@ impl Cluster {
         let host = self.host(host);
         host.pause_all();
         if let Some(namespace) = &host.namespace {
-            namespace.set_cable(false);
+            namespace.link_down();
         }
     }
 
@@ -62,20 +63,22 @@ impl Cluster {
     pub fn thaw_host(&self, host: &str) {
         let host = self.host(host);
         if let Some(namespace) = &host.namespace {
-            namespace.set_cable(true);
+            namespace.link_up();
         }
         host.resume_all();
     }
 
     /// Mounts a separate disk on mysqld's data directory, which must still be empty.
     pub(super) fn mount_data_disk(&self, host: &str, megabytes: u32) {
-        let place = self.host(host).data_directory();
-        std::fs::create_dir_all(&place).unwrap_or_else(|error| panic!("cannot create {}: {error}", place.display()));
-        match self.options.ext4 {
-            true => self
-                .namespace(host)
-                .mount_file_system(&place, &place.with_extension("image"), megabytes),
-            false => self.namespace(host).mount_small_disk(&place, megabytes),
+        let directory = self.host(host).data_directory();
+        std::fs::create_dir_all(&directory)
+            .unwrap_or_else(|error| panic!("cannot create {}: {error}", directory.display()));
+
+        let namespace = self.namespace(host);
+        if self.options.ext4 {
+            namespace.mount_file_system(&directory, &directory.with_extension("image"), megabytes);
+        } else {
+            namespace.mount_small_disk(&directory, megabytes);
         }
     }
 
@@ -87,12 +90,11 @@ impl Cluster {
 
     /// Mounts an ext4 image, which can be frozen, on `state_dir`.
     pub fn mount_state_file_system(&self, host: &str) {
-        let host = self.host(host);
-        self.namespace(&host.name).mount_file_system(
-            &host.state_directory(),
-            &host.state_directory().with_extension("image"),
-            16,
-        );
+        const MEGABYTES: u32 = 16;
+
+        let directory = self.host(host).state_directory();
+        let image = directory.with_extension("image");
+        self.namespace(host).mount_file_system(&directory, &image, MEGABYTES);
     }
 
     /// Blocks writes to `state_dir` until the returned value is dropped.
@@ -129,11 +131,11 @@ impl Cluster {
     /// Fills mysqld's data disk, except for `megabytes_left`.
     pub fn nearly_fill_disk(&self, host: &str, megabytes_left: u32) {
         let host = self.host(host);
-        let place = host.data_directory();
+        let directory = host.data_directory();
         let script = format!(
             "free=$(stat -f -c '%a %S' '{0}'); dd if=/dev/zero of='{0}/ballast' bs=1M status=none \
              count=$((${{free% *}} * ${{free#* }} / 1048576 - {megabytes_left}))",
-            place.display()
+            directory.display()
         );
         host.run(&["sh", "-c", &script]);
     }
@@ -146,7 +148,7 @@ impl Cluster {
 
     /// Takes the host's link down. Its processes keep running.
     pub fn cut_host(&self, host: &str) {
-        self.namespace(host).set_cable(false);
+        self.namespace(host).link_down();
     }
 
     /// Drops the host's packets, like a switch that reboots. Unlike with a link that is down, no sender gets an error.
@@ -168,7 +170,7 @@ impl Cluster {
     pub fn kill_host(&self, host: &str) {
         let host = self.host(host);
         if let Some(namespace) = &host.namespace {
-            namespace.set_cable(false);
+            namespace.link_down();
         }
         host.kill_all();
     }
@@ -188,12 +190,13 @@ impl Cluster {
     }
 }
 
-fn fill(host: &Host, place: &Path) {
+/// Fills the disk of `directory` with a file named `ballast`.
+fn fill(host: &Host, directory: &Path) {
     // `fallocate` takes most of the space at once; `dd` takes the rest and is expected to fail.
     let script = format!(
         "cd '{}' && fallocate -l $(($(stat -f -c '%a * %S' .) * 99 / 100)) ballast; \
          dd if=/dev/zero bs=4k >> ballast; test -s ballast",
-        place.display()
+        directory.display()
     );
     host.run(&["sh", "-c", &script]);
 }

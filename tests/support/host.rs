@@ -6,7 +6,7 @@ use std::process::ExitStatus;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use mysql_async::prelude::FromRow;
+use mysql_async::prelude::{FromRow, Queryable};
 use rustix::process::Signal;
 
 use super::network::{Namespace, ZOOKEEPER_PORT};
@@ -32,7 +32,12 @@ impl Kind {
 
     /// The name of the log in the host's folder.
     pub fn log(self) -> &'static str {
-        ["zookeeper.log", "mysqld.log", "agent.log", "guard.log"][self as usize]
+        match self {
+            Self::Zookeeper => "zookeeper.log",
+            Self::Mysqld => "mysqld.log",
+            Self::Agent => "agent.log",
+            Self::Guard => "guard.log",
+        }
     }
 }
 
@@ -42,8 +47,11 @@ pub const ALONE_PORT: u16 = 22181;
 /// The data directory's name in the host's folder.
 pub(super) const DATA: &str = "mysql";
 
-/// How a process is started: program and arguments.
-pub(super) type Launch = (PathBuf, Vec<String>);
+/// The command line that starts a process.
+pub(super) struct Launch {
+    pub(super) program: PathBuf,
+    pub(super) arguments: Vec<String>,
+}
 
 /// A test host. Processes are tracked by PID and never signalled after they exit.
 pub struct Host {
@@ -54,7 +62,7 @@ pub struct Host {
     pub folder: PathBuf,
     pub(super) socket: PathBuf,
     pub(super) orphan_policy: OrphanPolicy,
-    /// None with loopback addresses.
+    /// The host's namespaces, or `None` in loopback mode.
     pub(super) namespace: Option<Namespace>,
     /// Indexed by [`Kind`].
     pub(super) launches: [Launch; 4],
@@ -76,58 +84,53 @@ impl Host {
     }
 
     /// Like `start`, with extra environment variables.
-    pub fn start_with(&self, kind: Kind, more: &[(String, String)]) {
+    pub fn start_with(&self, kind: Kind, extra_env: &[(String, String)]) {
         let slot = &mut self.processes()[kind as usize];
         let running = slot.as_mut().is_some_and(Process::is_running);
         assert!(!running, "{kind:?} on {} is already running", self.name);
-        *slot = Some(self.spawn(kind, &self.launches[kind as usize].1, more));
+
+        let launch = &self.launches[kind as usize];
+        *slot = Some(self.spawn(kind, &launch.program, &launch.arguments, extra_env));
     }
 
     /// Like `start`, with another build of the agent or the guard.
     pub fn start_build(&self, kind: Kind, program: &Path) {
-        let (namespace, arguments) = (
-            self.namespace.as_ref().map(Namespace::pid),
-            &self.launches[kind as usize].1,
-        );
-        let process = Process::start(
-            self.orphan_policy,
-            namespace,
-            program,
-            arguments,
-            &self.environment,
-            &self.log(kind),
-        );
-        assert!(
-            self.processes()[kind as usize].replace(process).is_none(),
-            "{kind:?} was already started"
-        );
+        let arguments = &self.launches[kind as usize].arguments;
+        let process = self.spawn(kind, program, arguments, &[]);
+
+        let previous = self.processes()[kind as usize].replace(process);
+        assert!(previous.is_none(), "{kind:?} was already started");
     }
 
-    fn spawn(&self, kind: Kind, arguments: &[String], more: &[(String, String)]) -> Process {
-        let (program, _) = &self.launches[kind as usize];
+    /// Starts `program` in the host's namespaces, with its output in the log of `kind`.
+    fn spawn(&self, kind: Kind, program: &Path, arguments: &[String], extra_env: &[(String, String)]) -> Process {
         let namespace = self.namespace.as_ref().map(Namespace::pid);
         Process::start(
             self.orphan_policy,
             namespace,
             program,
             arguments,
-            &[&self.environment, more].concat(),
+            &[&self.environment, extra_env].concat(),
             &self.log(kind),
         )
     }
 
     /// Restarts a killed ZooKeeper member in standalone mode with its existing data, on a port that no agent uses.
     pub fn start_zookeeper_alone(&self) {
-        let text = std::fs::read_to_string(self.folder.join("zoo.cfg")).expect("the file exists");
-        let text: String = text
+        let ensemble_config = std::fs::read_to_string(self.folder.join("zoo.cfg")).expect("the file exists");
+        let without_peers: String = ensemble_config
             .lines()
             .filter(|line| !line.starts_with("server."))
             .map(|line| format!("{line}\n"))
             .collect();
+        let port_line = |port: u16| format!("clientPort={port}\n");
+        let config = without_peers.replace(&port_line(ZOOKEEPER_PORT), &port_line(ALONE_PORT));
+
         let file = self.folder.join("alone.cfg");
-        let port = |port: u16| format!("clientPort={port}\n");
-        std::fs::write(&file, text.replace(&port(ZOOKEEPER_PORT), &port(ALONE_PORT))).expect("the file is writable");
-        let process = self.spawn(Kind::Zookeeper, &[file.display().to_string()], &[]);
+        std::fs::write(&file, config).expect("the file is writable");
+
+        let program = &self.launches[Kind::Zookeeper as usize].program;
+        let process = self.spawn(Kind::Zookeeper, program, &[file.display().to_string()], &[]);
         self.processes()[Kind::Zookeeper as usize] = Some(process);
     }
 
@@ -150,6 +153,7 @@ impl Host {
     pub async fn stop(&self, kind: Kind) -> ExitStatus {
         let process = self.processes()[kind as usize].take();
         let mut process = process.unwrap_or_else(|| panic!("{kind:?} on {} was never started", self.name));
+
         // A shutdown can cut off a transaction that is being received. The applier then waits 60 s for the rest
         // (`SLAVE_WAIT_GROUP_DONE` in MySQL's source).
         let limit = Duration::from_secs(if matches!(kind, Kind::Mysqld) { 90 } else { 30 });
@@ -212,18 +216,16 @@ impl Host {
 
     /// Pauses all processes, as in a suspended VM.
     pub fn pause_all(&self) {
-        self.processes()
-            .iter_mut()
-            .flatten()
-            .for_each(|process| process.signal(Signal::STOP));
+        for process in self.processes().iter_mut().flatten() {
+            process.signal(Signal::STOP);
+        }
     }
 
     /// Resumes all processes.
     pub fn resume_all(&self) {
-        self.processes()
-            .iter_mut()
-            .flatten()
-            .for_each(|process| process.signal(Signal::CONT));
+        for process in self.processes().iter_mut().flatten() {
+            process.signal(Signal::CONT);
+        }
     }
 
     /// Kills all processes at once, by signalling all of them before waiting for any.
@@ -246,12 +248,12 @@ impl Host {
         }
     }
 
-    /// Where mysqld keeps its data (to be read through [`Host::run`]).
+    /// Returns mysqld's data directory. Read it through [`Host::run`], because it may be a mount of this host only.
     pub fn data_directory(&self) -> PathBuf {
         self.folder.join(DATA)
     }
 
-    /// The agent's `state_dir` (to be read through [`Host::run`], too).
+    /// Returns the agent's `state_dir`. Read it through [`Host::run`], because it may be a mount of this host only.
     pub fn state_directory(&self) -> PathBuf {
         self.folder.join("state")
     }
@@ -299,47 +301,43 @@ impl Host {
     /// Runs a single-value query as root. Panics if it fails or returns no row.
     pub async fn value<T: mysql_async::prelude::FromValue + Send + 'static>(&self, statement: &str) -> T {
         let rows: Vec<(T,)> = self.query(statement).await;
-        rows.into_iter()
-            .next()
-            .unwrap_or_else(|| panic!("{}: `{statement}` returned no row", self.name))
-            .0
+        let Some((value,)) = rows.into_iter().next() else {
+            panic!("{}: `{statement}` returned no row", self.name);
+        };
+        value
     }
 
     /// Runs statements as root on one connection.
     pub async fn execute(&self, statements: &[&str]) {
-        use mysql_async::prelude::Queryable;
-        let mut conn = sql::connect_root(&self.socket)
-            .await
-            .unwrap_or_else(|failure| panic!("{}: {failure}", self.name));
-        for statement in statements {
-            conn.query_drop(*statement)
-                .await
-                .unwrap_or_else(|error| panic!("{}: `{statement}`: {error}", self.name));
-        }
+        let conn = self.connect_and_execute(statements).await;
         let _ = conn.disconnect().await;
     }
 
     /// Returns the process list and replication status for a failure report. Uses the `mysql` client, because the
     /// caller cannot run async code.
     pub fn server_diagnostics(&self) -> String {
-        const ALL: &str = "SELECT PROCESSLIST_ID AS ID, PROCESSLIST_USER AS USER, PROCESSLIST_HOST AS HOST, PROCESSLIST_COMMAND AS COMMAND, \
-                           PROCESSLIST_TIME AS TIME, PROCESSLIST_STATE AS STATE, LEFT(SQL_TEXT, 100) AS LAST_STATEMENT \
-                           FROM performance_schema.threads LEFT JOIN performance_schema.events_statements_current USING (THREAD_ID) \
-                           WHERE PROCESSLIST_ID IS NOT NULL; \
-                           SELECT SERVICE_STATE, LAST_ERROR_MESSAGE, LAST_HEARTBEAT_TIMESTAMP, LAST_QUEUED_TRANSACTION, QUEUEING_TRANSACTION \
-                           FROM performance_schema.replication_connection_status; \
-                           SELECT @@global.gtid_executed";
+        const QUERIES: &str = "SELECT PROCESSLIST_ID AS ID, PROCESSLIST_USER AS USER, PROCESSLIST_HOST AS HOST, \
+              PROCESSLIST_COMMAND AS COMMAND, PROCESSLIST_TIME AS TIME, PROCESSLIST_STATE AS STATE, \
+              LEFT(SQL_TEXT, 100) AS LAST_STATEMENT \
+            FROM performance_schema.threads LEFT JOIN performance_schema.events_statements_current USING (THREAD_ID) \
+            WHERE PROCESSLIST_ID IS NOT NULL; \
+            SELECT SERVICE_STATE, LAST_ERROR_MESSAGE, LAST_HEARTBEAT_TIMESTAMP, LAST_QUEUED_TRANSACTION, \
+              QUEUEING_TRANSACTION \
+            FROM performance_schema.replication_connection_status; \
+            SELECT @@global.gtid_executed";
+
         let client = super::sandbox::repository().join("target/servers/bin/mysql");
         let output = std::process::Command::new("timeout")
             .args(["--signal=KILL", "3"])
             .arg(client)
             .arg(format!("--socket={}", self.socket.display()))
-            .args(["--user=root", "--batch", "--execute", ALL])
+            .args(["--user=root", "--batch", "--execute", QUERIES])
             .output();
-        output.map_or_else(
-            |error| error.to_string(),
-            |output| String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
-        )
+
+        match output {
+            Ok(output) => String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
+            Err(error) => error.to_string(),
+        }
     }
 
     /// Connects as the application over TCP if `client` is set, otherwise as root through the socket.
@@ -354,13 +352,20 @@ impl Host {
 
     /// Runs a statement as root and returns the open connection, for example to hold a lock.
     pub async fn hold(&self, statement: &str) -> mysql_async::Conn {
-        use mysql_async::prelude::Queryable;
+        self.connect_and_execute(&[statement]).await
+    }
+
+    /// Runs statements as root on a new connection, and returns it. Panics on failure.
+    async fn connect_and_execute(&self, statements: &[&str]) -> mysql_async::Conn {
         let mut conn = sql::connect_root(&self.socket)
             .await
             .unwrap_or_else(|failure| panic!("{}: {failure}", self.name));
-        conn.query_drop(statement)
-            .await
-            .unwrap_or_else(|error| panic!("{}: `{statement}`: {error}", self.name));
+
+        for statement in statements {
+            conn.query_drop(*statement)
+                .await
+                .unwrap_or_else(|error| panic!("{}: `{statement}`: {error}", self.name));
+        }
         conn
     }
 
@@ -369,18 +374,21 @@ impl Host {
         let rows: Vec<(bool,)> = self
             .try_query("SELECT NOT @@global.read_only AND NOT @@global.offline_mode")
             .await?;
-        Ok(rows.first().is_some_and(|row| row.0))
+        Ok(rows.first().is_some_and(|(writable,)| *writable))
     }
 
-    /// The last lines of a log, for a failure's report.
+    /// Returns the last lines of a log for a failure report, or an empty string if the log cannot be read.
     pub fn log_tail(&self, kind: Kind, lines: usize) -> String {
+        let path = self.log(kind);
         // Skip a FIFO, which a test uses to block logging.
-        let text = Some(self.log(kind))
-            .filter(|path| path.is_file())
-            .and_then(|path| std::fs::read(path).ok());
-        let text = text.unwrap_or_default();
-        let text = String::from_utf8_lossy(&text);
-        let all: Vec<&str> = text.lines().collect();
-        all[all.len().saturating_sub(lines)..].join("\n")
+        if !path.is_file() {
+            return String::new();
+        }
+
+        let bytes = std::fs::read(path).unwrap_or_default();
+        let text = String::from_utf8_lossy(&bytes);
+        let all_lines: Vec<&str> = text.lines().collect();
+        let tail_start = all_lines.len().saturating_sub(lines);
+        all_lines[tail_start..].join("\n")
     }
 }

@@ -33,11 +33,13 @@ impl Response {
             .read_to_end(&mut bytes)
             .await
             .map_err(|error| error.to_string())?;
+
         let text = String::from_utf8_lossy(&bytes);
         let (head, body) = text
             .split_once("\r\n\r\n")
             .ok_or_else(|| format!("no answer: {text:?}"))?;
         let code = head.split(' ').nth(1).and_then(|code| code.parse().ok());
+
         Ok(Self {
             code: code.ok_or_else(|| format!("no status: {head}"))?,
             body: body.to_owned(),
@@ -45,7 +47,7 @@ impl Response {
     }
 }
 
-/// A connection to the agent of `host`.
+/// Connects to the HTTP port of the agent of `host`.
 pub async fn open_connection(host: &Host) -> Result<TcpStream, String> {
     TcpStream::connect((host.address, PORT))
         .await
@@ -70,6 +72,7 @@ pub(super) async fn ask_at(address: impl ToSocketAddrs, target: &str) -> Result<
             .map_err(|error| error.to_string())?;
         Response::read(stream).await
     };
+
     let answer = tokio::time::timeout(Duration::from_secs(2), exchange).await;
     answer.unwrap_or_else(|_| Err("no answer within 2 s".into()))
 }

@@ -1,5 +1,7 @@
 //! Lets the demo clean up and exit on SIGINT, SIGTERM or SIGHUP.
 
+use std::sync::mpsc;
+
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
@@ -10,42 +12,49 @@ pub struct Interrupt(watch::Sender<Option<i32>>);
 impl Interrupt {
     /// Listens for signals on a separate thread, because the demo's runtime may not exist yet.
     pub fn listen() -> Self {
-        let interrupt = Self(watch::channel(None).0);
-        let (ours, (ready, listening)) = (interrupt.clone(), std::sync::mpsc::channel());
+        let interrupt = Self(watch::Sender::new(None));
+        let listener = interrupt.clone();
+        let (ready, listening) = mpsc::channel();
+
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_io()
                 .build()
                 .expect("a runtime can be built");
-            runtime.block_on(async {
-                let open = |kind| signal(kind).unwrap_or_else(|error| panic!("cannot listen for signals: {error}"));
-                let (mut int, mut term, mut hup) = (
-                    open(SignalKind::interrupt()),
-                    open(SignalKind::terminate()),
-                    open(SignalKind::hangup()),
-                );
-                let _ = ready.send(());
-                loop {
-                    // By shell convention, the exit code is 128 plus the signal number.
-                    let code = tokio::select! {
-                        _ = int.recv() => 130,
-                        _ = term.recv() => 143,
-                        _ = hup.recv() => 129,
-                    };
-                    ours.raise(code);
-                }
-            });
+            runtime.block_on(listener.raise_on_signals(ready));
         });
+
         let _ = listening.recv();
         interrupt
     }
 
+    /// Requests shutdown whenever a signal arrives. Sends to `ready` once the signal handlers are installed.
+    async fn raise_on_signals(&self, ready: mpsc::Sender<()>) {
+        let listen_for = |kind| signal(kind).unwrap_or_else(|error| panic!("cannot listen for signals: {error}"));
+        let mut sigint = listen_for(SignalKind::interrupt());
+        let mut sigterm = listen_for(SignalKind::terminate());
+        let mut sighup = listen_for(SignalKind::hangup());
+        let _ = ready.send(());
+
+        loop {
+            // By shell convention, the exit code is 128 plus the signal number.
+            let code = tokio::select! {
+                _ = sigint.recv() => 130,
+                _ = sigterm.recv() => 143,
+                _ = sighup.recv() => 129,
+            };
+            self.raise(code);
+        }
+    }
+
     /// Requests shutdown with this exit code. The first request wins.
     pub fn raise(&self, code: i32) {
-        self.0.send_if_modified(|now| {
-            let first = now.is_none();
-            *now = Some(now.unwrap_or(code));
-            first
+        self.0.send_if_modified(|exit_code| {
+            let is_first_request = exit_code.is_none();
+            if is_first_request {
+                *exit_code = Some(code);
+            }
+            is_first_request
         });
     }
 

@@ -34,7 +34,9 @@ impl Cluster {
     /// Delays the packets that this cluster's hosts send through the hub, by half of `round_trip`.
     pub async fn delay_routed_packets(&self, round_trip: Duration) -> Program {
         let number = self.number();
-        let (device, table) = (format!("delay{number}"), 100 + u32::from(number));
+        let device = format!("delay{number}");
+        let table = self.delay_routing_table();
+
         let script = repository().join("tests/support/delay.py").display().to_string();
         let one_way = (round_trip / 2).as_secs_f64().to_string();
         let relay = self.start_program(&device, Path::new("python3"), &[&script, &device, &one_way]);
@@ -51,6 +53,7 @@ impl Cluster {
             },
         )
         .await;
+
         // Packets return from the relay with a source address that belongs to the bridge, which `rp_filter` rejects.
         let forward = format!(
             "cd /proc/sys/net/ipv4 && echo 1 > ip_forward && echo 0 | tee conf/*/rp_filter && \
@@ -59,5 +62,10 @@ impl Cluster {
         );
         self.in_hub(&forward);
         relay
+    }
+
+    /// Returns the number of the hub's routing table that sends packets through this cluster's relay.
+    pub(super) fn delay_routing_table(&self) -> u32 {
+        100 + u32::from(self.number())
     }
 }

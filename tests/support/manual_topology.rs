@@ -37,6 +37,7 @@ pub fn ensemble(cluster: &Cluster) -> String {
 }
 
 impl ManualTopology {
+    /// Starts both servers, and publishes db1 as the primary.
     pub async fn start(sandbox: &Sandbox) -> Self {
         Self::with(sandbox, Vec::new()).await
     }
@@ -50,18 +51,8 @@ impl ManualTopology {
             ..ClusterOptions::default()
         };
         let cluster = Cluster::start(sandbox, options).await;
-        let client = cluster.tree.client().await.expect("ZooKeeper can be reached");
-        let mut path = String::new();
-        for part in cluster.options.node().split('/').skip(1).chain(["topology"]) {
-            path = format!("{path}/{part}");
-            match client
-                .create(&path, b"{}", &CreateMode::Persistent.with_acls(Acls::anyone_all()))
-                .await
-            {
-                Ok(_) | Err(Error::NodeExists) => {}
-                Err(error) => panic!("cannot create {path}: {error}"),
-            }
-        }
+        create_topology_node(&cluster).await;
+
         let manual = Self {
             cluster,
             epoch: AtomicU64::new(0),
@@ -79,18 +70,28 @@ impl ManualTopology {
 
     /// Publishes the states under the given epoch.
     pub async fn publish_under(&self, epoch: u64, states: [&'static str; 2]) {
-        let member = |at: usize| {
-            let host = &self.cluster.hosts[at];
-            json!({"address": format!("{}:{}", host.address, crate::MYSQL_PORT), "server_uuid": host.name,
-                   "state": states[at]})
+        let member = |index: usize| {
+            let host = &self.cluster.hosts[index];
+            json!({
+                "address": format!("{}:{}", host.address, crate::MYSQL_PORT),
+                "server_uuid": host.name,
+                "state": states[index],
+            })
         };
         let primary = states
             .iter()
             .position(|state| state.contains("WRITE"))
-            .map(|at| format!("db{}", at + 1));
+            .map(|index| format!("db{}", index + 1));
+
         let topology = json!({
-            "format": 1, "cluster": self.cluster.options.name, "epoch": epoch, "primary": primary, "since": "",
-            "reason": "switchover", "members": {"db1": member(0), "db2": member(1)}, "last_writer": null,
+            "format": 1,
+            "cluster": self.cluster.options.name,
+            "epoch": epoch,
+            "primary": primary,
+            "since": "",
+            "reason": "switchover",
+            "members": {"db1": member(0), "db2": member(1)},
+            "last_writer": null,
             "durability": {"mode": "async", "sync_replicas": 1},
         });
         self.cluster.tree.put("topology", &topology.to_string()).await;
@@ -118,9 +119,11 @@ impl ManualTopology {
 
     /// Waits until the newest `topology` is in use.
     pub async fn followed(&self, watcher: &ZkWatcher) {
-        wait_for("the newest topology is in use", LIMIT, async || match watcher.epoch() {
-            epoch if epoch == self.epoch.load(Ordering::Relaxed) => Ok(()),
-            _ => Err(format!("{watcher:?}")),
+        wait_for("the newest topology is in use", LIMIT, async || {
+            if watcher.epoch() != self.epoch.load(Ordering::Relaxed) {
+                return Err(format!("{watcher:?}"));
+            }
+            Ok(())
         })
         .await;
     }
@@ -128,5 +131,20 @@ impl ManualTopology {
     /// Returns a data source that selects the primary.
     pub async fn primary(&self) -> GroupDataSource {
         GroupDataSource::new(&self.watcher().await, app(), ActiveDsSelector)
+    }
+}
+
+/// Creates an empty `topology` and the nodes above it, unless they exist.
+async fn create_topology_node(cluster: &Cluster) {
+    let client = cluster.tree.client().await.expect("ZooKeeper can be reached");
+    let persistent = CreateMode::Persistent.with_acls(Acls::anyone_all());
+
+    let mut path = String::new();
+    for part in cluster.options.node().split('/').skip(1).chain(["topology"]) {
+        path = format!("{path}/{part}");
+        match client.create(&path, b"{}", &persistent).await {
+            Ok(_) | Err(Error::NodeExists) => {}
+            Err(error) => panic!("cannot create {path}: {error}"),
+        }
     }
 }

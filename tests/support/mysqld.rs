@@ -29,37 +29,21 @@ impl Server {
     /// Like `start`, with extra options. The closure receives the server's directory.
     pub async fn start_with(options: impl FnOnce(&Path) -> Vec<String>) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let template = path("MYSQLD_TEMPLATE", "target/servers/data-template");
-        // Copy sparsely: three quarters of the template are zeros.
-        let copied = Command::new("cp")
-            .args(["-a", "--reflink=auto", "--sparse=always"])
-            .arg(template)
-            .arg(folder.path().join("data"))
-            .status();
-        assert!(copied.unwrap().success(), "no data template: run tests/servers first");
-        // Servers that start simultaneously may generate the same UUID, which prevents replication between them.
-        let uuid = mysql_ha_agent::os::clock::new_instance().unwrap();
-        std::fs::write(
-            folder.path().join("data/auto.cnf"),
-            format!("[auto]\nserver-uuid={uuid}\n"),
-        )
-        .unwrap();
+        create_data_directory(folder.path());
+
         let port = ports::free();
         let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
-        let options = options(folder.path());
-        let child = launch(
-            folder.path(),
-            port,
-            id,
-            &options.iter().map(String::as_str).collect::<Vec<_>>(),
-        );
+        let extra_options = options(folder.path());
+        let extra_options: Vec<&str> = extra_options.iter().map(String::as_str).collect();
+        let child = launch(folder.path(), port, id, &extra_options);
+
         let server = Self {
             folder,
             child,
             id,
             port,
         };
-        server.ready().await;
+        server.wait_until_ready().await;
         server
     }
 
@@ -71,7 +55,7 @@ impl Server {
     /// Like `restart`, with extra options.
     pub async fn restart_with(&mut self, options: &[&str]) {
         self.child = launch(self.folder.path(), self.port, self.id, options);
-        self.ready().await;
+        self.wait_until_ready().await;
     }
 
     pub fn kill(&mut self) {
@@ -119,12 +103,13 @@ impl Server {
             .args(["-s", name, &self.child.id().to_string()])
             .status();
         assert!(sent.unwrap().success());
-        while name == "STOP" && !process::is_stalled(self.child.id()) {
-            std::thread::sleep(Duration::from_millis(1));
+
+        if name == "STOP" {
+            process::wait_until_stalled(self.child.id());
         }
     }
 
-    async fn ready(&self) {
+    async fn wait_until_ready(&self) {
         let trying = async {
             while Connection::open(&self.root(), LONG).await.is_err() {
                 tokio::time::sleep(Duration::from_millis(20)).await;
@@ -148,14 +133,17 @@ impl Server {
         format!("127.0.0.1:{}", self.port)
     }
 
+    /// Returns the login of the agent's account, through the socket.
     pub fn agent(&self) -> Target {
         Target::new(Location::Socket(self.socket()), "agent", "agent-secret")
     }
 
+    /// Returns the login of root, through the socket.
     pub fn root(&self) -> Target {
         Target::new(Location::Socket(self.socket()), "root", "")
     }
 
+    /// Returns the login of the application's account, through the socket.
     pub fn app(&self) -> Target {
         Target::new(Location::Socket(self.socket()), "app", "app-secret")
     }
@@ -177,7 +165,7 @@ impl Server {
         for sql in statements {
             root.run(sql, LONG)
                 .await
-                .unwrap_or_else(|fault| panic!("{sql}: {fault}"));
+                .unwrap_or_else(|error| panic!("{sql}: {error}"));
         }
     }
 
@@ -188,12 +176,13 @@ impl Server {
         let sessions = format!("SELECT ID AS id FROM performance_schema.processlist WHERE USER = '{user}'");
         for session in root.rows(&sessions, LONG).await.unwrap() {
             match root.run(&format!("KILL {}", session.text_or_empty("id")), LONG).await {
-                Err(fault) if fault.code() == Some(NO_SUCH_THREAD) => {}
+                Err(error) if error.code() == Some(NO_SUCH_THREAD) => {}
                 other => other.unwrap(),
             }
         }
     }
 
+    /// Runs a query as root, and returns its row.
     pub async fn row(&self, sql: &str) -> Row {
         self.login().await.row(sql, LONG).await.unwrap()
     }
@@ -234,6 +223,7 @@ impl Server {
         self.catch_up(source).await;
     }
 
+    /// Waits until this server has applied all that `source` has executed so far.
     pub async fn catch_up(&self, source: &Server) {
         let executed = source.value("@@global.gtid_executed").await;
         self.until(&format!("WAIT_FOR_EXECUTED_GTID_SET('{executed}', 1) = 0"))
@@ -268,26 +258,47 @@ impl Drop for Server {
 
 /// Writes a keyring configuration in `folder` and returns the options for binary log encryption.
 pub fn encrypted(folder: &Path) -> Vec<String> {
-    let (keys, data) = (folder.join("keys"), folder.join("data"));
-    std::fs::write(
-        data.join("mysqld.my"),
-        r#"{"components": "file://component_keyring_file"}"#,
-    )
-    .unwrap();
+    let data = folder.join("data");
+    let manifest = r#"{"components": "file://component_keyring_file"}"#;
+    std::fs::write(data.join("mysqld.my"), manifest).unwrap();
+
+    let keys = folder.join("keys");
     let config = format!(r#"{{"path": "{}", "read_only": false}}"#, keys.display());
     std::fs::write(data.join("component_keyring_file.cnf"), config).unwrap();
+
     vec!["--binlog-encryption=ON".to_owned()]
 }
 
+/// Copies the data template to `data` in `folder`, and assigns a random `server_uuid`.
+fn create_data_directory(folder: &Path) {
+    let template = path_from_env("MYSQLD_TEMPLATE", "target/servers/data-template");
+    // Copy sparsely: three quarters of the template are zeros.
+    let copied = Command::new("cp")
+        .args(["-a", "--reflink=auto", "--sparse=always"])
+        .arg(template)
+        .arg(folder.join("data"))
+        .status();
+    assert!(copied.unwrap().success(), "no data template: run tests/servers first");
+
+    // Servers that start simultaneously may generate the same UUID, which prevents replication between them.
+    let uuid = mysql_ha_agent::os::clock::new_instance().unwrap();
+    std::fs::write(folder.join("data/auto.cnf"), format!("[auto]\nserver-uuid={uuid}\n")).unwrap();
+}
+
+/// Spawns mysqld with its files in `folder` and with `id` as its `server_id`. Does not wait for it.
 fn launch(folder: &Path, port: u16, id: u32, options: &[&str]) -> Child {
-    let at = |name: &str| folder.join(name).display().to_string();
+    let path_of = |name: &str| folder.join(name).display().to_string();
+
     // The parent-death signal kills mysqld however the test exits.
     Command::new("setpriv")
         .args(["--pdeathsig", "KILL"])
-        .arg(path("MYSQLD", "target/servers/bin/mysqld"))
-        .args([format!("--datadir={}", at("data")), format!("--socket={}", at("s"))])
+        .arg(path_from_env("MYSQLD", "target/servers/bin/mysqld"))
         .args([
-            format!("--log-error={}", at("log.err")),
+            format!("--datadir={}", path_of("data")),
+            format!("--socket={}", path_of("s")),
+        ])
+        .args([
+            format!("--log-error={}", path_of("log.err")),
             format!("--port={port}"),
             format!("--server-id={id}"),
         ])
@@ -310,6 +321,10 @@ fn launch(folder: &Path, port: u16, id: u32, options: &[&str]) -> Child {
         .unwrap()
 }
 
-fn path(variable: &str, default: &str) -> PathBuf {
-    std::env::var_os(variable).map_or_else(|| crate::repository().join(default), |given| PathBuf::from(&given))
+/// Returns the path in an environment variable, or else `default` relative to the repository.
+fn path_from_env(variable: &str, default: &str) -> PathBuf {
+    match std::env::var_os(variable) {
+        Some(path) => PathBuf::from(path),
+        None => crate::repository().join(default),
+    }
 }

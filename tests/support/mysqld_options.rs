@@ -19,14 +19,16 @@ pub(crate) const QUICK: [&str; 11] = [
 
 /// Returns options that save processor time, which limits the suites that run many clusters.
 pub fn light_mysqld() -> Vec<String> {
-    let histories = ["statements", "stages", "waits", "transactions"]
-        .into_iter()
-        .flat_map(|events| {
-            ["", "-long"].map(|length| format!("--performance-schema-events-{events}-history{length}-size=0"))
-        });
-    let threads = ["read-io", "write-io", "purge"].map(|kind| format!("--innodb-{kind}-threads=1"));
-    histories
-        .chain(threads)
-        .chain(["--innodb-log-writer-threads=OFF".to_owned()])
-        .collect()
+    let mut options = Vec::new();
+    for events in ["statements", "stages", "waits", "transactions"] {
+        for length in ["", "-long"] {
+            options.push(format!("--performance-schema-events-{events}-history{length}-size=0"));
+        }
+    }
+
+    for kind in ["read-io", "write-io", "purge"] {
+        options.push(format!("--innodb-{kind}-threads=1"));
+    }
+    options.push("--innodb-log-writer-threads=OFF".to_owned());
+    options
 }

@@ -31,23 +31,26 @@ pub(crate) const ZOOKEEPER_SECURE_PORT: u16 = 12281;
 impl Network {
     /// Uses namespaces if possible, otherwise loopback addresses. `MYSQL_HA_NET=loopback` forces the latter.
     pub(crate) fn new(orphan_policy: OrphanPolicy) -> Self {
-        let asked = std::env::var("MYSQL_HA_NET").is_ok_and(|value| value == "loopback");
-        let able = rustix::process::geteuid().is_root()
-            && std::process::Command::new("unshare")
-                .args(["--net", "--mount", "true"])
-                .output()
-                .is_ok_and(|o| o.status.success());
-        if asked || !able {
-            static NEXT: AtomicU32 = AtomicU32::new(0);
-            // The factor separates the ranges of processes with adjacent ids.
-            let subnet = std::process::id()
-                .wrapping_mul(613)
-                .wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
-            return Self::Loopback((subnet >> 8) as u8 | 0x80, subnet as u8);
+        let wants_loopback = std::env::var("MYSQL_HA_NET").is_ok_and(|value| value == "loopback");
+        if !can_create_namespaces() || wants_loopback {
+            return Self::new_loopback();
         }
-        let hub = holder(orphan_policy);
+
+        let hub = start_holder(orphan_policy);
         within(hub.pid(), &["ip", "link", "set", "lo", "up"]);
         Self::Namespaces(hub)
+    }
+
+    /// Picks a range of loopback addresses that a concurrent test is unlikely to use.
+    fn new_loopback() -> Self {
+        /// Separates the ranges of processes with adjacent ids.
+        const SUBNETS_PER_PROCESS: u32 = 613;
+        static NEXT: AtomicU32 = AtomicU32::new(0);
+
+        let first_subnet = std::process::id().wrapping_mul(SUBNETS_PER_PROCESS);
+        let subnet = first_subnet.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
+        let [.., high_byte, low_byte] = subnet.to_be_bytes();
+        Self::Loopback(high_byte | 0x80, low_byte)
     }
 
     /// Moves the calling thread into the hub namespace. Threads that it spawns later inherit it.
@@ -87,29 +90,33 @@ impl Network {
     pub(crate) fn add_bridge(&self, cluster: u8) {
         let Self::Namespaces(hub) = self else { return };
         let script = format!(
-            "ip link add br{cluster} type bridge && ip addr add 10.77.{cluster}.1/24 dev br{cluster} && ip link set br{cluster} up"
+            "ip link add br{cluster} type bridge && ip addr add 10.77.{cluster}.1/24 dev br{cluster} && \
+             ip link set br{cluster} up"
         );
         within(hub.pid(), &["sh", "-c", &script]);
     }
 
-    /// Creates a host's namespace and connects it to the bridge.
+    /// Creates a host's namespace and connects it to the bridge. Returns `None` in loopback mode.
     pub(crate) fn add_host(&self, orphan_policy: OrphanPolicy, cluster: u8, number: u8) -> Option<Namespace> {
         let Self::Namespaces(hub) = self else { return None };
-        let holder = holder(orphan_policy);
-        let cable = format!("c{cluster}h{number}");
+        let holder = start_holder(orphan_policy);
+
+        let veth = format!("c{cluster}h{number}");
         let pid = holder.pid();
         let script = format!(
-            "ip link add {cable} type veth peer name eth0 netns {pid} && ip link set {cable} master br{cluster} up"
+            "ip link add {veth} type veth peer name eth0 netns {pid} && ip link set {veth} master br{cluster} up"
         );
         within(hub.pid(), &["sh", "-c", &script]);
+
         let address = self.address(cluster, number);
         let script = format!("ip link set lo up && ip addr add {address}/24 dev eth0 && ip link set eth0 up");
         within(pid, &["sh", "-c", &script]);
+
         Some(Namespace {
             holder,
             orphan_policy,
             hub: hub.pid(),
-            cable,
+            veth,
         })
     }
 }
@@ -118,8 +125,10 @@ impl Network {
 pub(crate) struct Namespace {
     holder: Process,
     orphan_policy: OrphanPolicy,
+    /// The PID of the hub's holder.
     hub: u32,
-    cable: String,
+    /// The name of the hub's end of the host's veth pair.
+    veth: String,
 }
 
 impl Namespace {
@@ -128,40 +137,45 @@ impl Namespace {
         self.holder.pid()
     }
 
-    /// Sets the host's link up or down. Traffic within the host is unaffected.
-    pub(crate) fn set_cable(&self, plugged: bool) {
-        within(
-            self.hub,
-            &["ip", "link", "set", &self.cable, if plugged { "up" } else { "down" }],
-        );
+    /// Brings the host's link up.
+    pub(crate) fn link_up(&self) {
+        within(self.hub, &["ip", "link", "set", &self.veth, "up"]);
+    }
+
+    /// Takes the host's link down. Traffic within the host is unaffected.
+    pub(crate) fn link_down(&self) {
+        within(self.hub, &["ip", "link", "set", &self.veth, "down"]);
     }
 
     /// Limits the bandwidth towards the host, in Mbit/s. `None` removes the limit.
     pub(crate) fn throttle(&self, megabits: Option<u32>) {
-        let queue = megabits.map_or("pfifo".into(), |rate| {
-            format!("tbf rate {rate}mbit burst 64kb latency 50ms")
-        });
-        within(
-            self.hub,
-            &["sh", "-c", &format!("tc qdisc replace dev {} root {queue}", self.cable)],
-        );
+        let queue = match megabits {
+            Some(rate) => format!("tbf rate {rate}mbit burst 64kb latency 50ms"),
+            None => "pfifo".to_owned(),
+        };
+        let script = format!("tc qdisc replace dev {} root {queue}", self.veth);
+        within(self.hub, &["sh", "-c", &script]);
     }
 
-    /// Drops packets in direction `way` for connections to `port` on `end`. A `peer` of `None` matches all peers.
-    pub(crate) fn drop_packets(&self, way: Direction, peer: Option<Ipv4Addr>, end: End, port: u16) {
-        let (peer, port) = (peer.map(|peer| peer.to_string()), port.to_string());
-        let (chain, side) = match way {
+    /// Drops packets in `direction` for connections to `port` on `end`. A `peer` of `None` matches all peers.
+    pub(crate) fn drop_packets(&self, direction: Direction, peer: Option<Ipv4Addr>, end: End, port: u16) {
+        let (chain, peer_flag) = match direction {
             Direction::Out => ("OUTPUT", "-d"),
             Direction::In => ("INPUT", "-s"),
         };
         // The listener's port is the destination of requests and the source of replies.
-        let ports = match (way, end) {
+        let port_flag = match (direction, end) {
             (Direction::Out, End::Theirs) | (Direction::In, End::Ours) => "--dport",
             (Direction::In, End::Theirs) | (Direction::Out, End::Ours) => "--sport",
         };
-        let mut args = vec!["iptables", "-w", "-A", chain, "-p", "tcp", ports, &port, "-j", "DROP"];
+
+        let peer = peer.map(|peer| peer.to_string());
+        let port = port.to_string();
+        let mut args = vec![
+            "iptables", "-w", "-A", chain, "-p", "tcp", port_flag, &port, "-j", "DROP",
+        ];
         if let Some(peer) = &peer {
-            args.extend([side, peer.as_str()]);
+            args.extend([peer_flag, peer.as_str()]);
         }
         within(self.pid(), &args);
     }
@@ -178,13 +192,13 @@ impl Namespace {
 
     /// Drops what the host sends to `port` (of `peer`, or of everyone) and what comes back from there.
     pub(crate) fn drop_traffic_to(&self, peer: Option<Ipv4Addr>, port: u16) {
-        for way in Direction::BOTH {
-            self.drop_packets(way, peer, End::Theirs, port);
+        for direction in Direction::BOTH {
+            self.drop_packets(direction, peer, End::Theirs, port);
         }
     }
 
-    /// Mounts a tmpfs of the given size at `place`.
-    pub(crate) fn mount_small_disk(&self, place: &Path, megabytes: u32) {
+    /// Mounts a tmpfs of the given size at `mount_point`.
+    pub(crate) fn mount_small_disk(&self, mount_point: &Path, megabytes: u32) {
         let options = format!("size={megabytes}m,mode=755");
         self.run(&[
             "mount",
@@ -193,29 +207,27 @@ impl Namespace {
             "-o",
             &options,
             "tmpfs",
-            &place.display().to_string(),
+            &mount_point.display().to_string(),
         ]);
     }
 
     /// Mounts an ext4 image, which [`Namespace::freeze_disk`] can freeze.
-    pub(crate) fn mount_file_system(&self, place: &Path, image: &Path, megabytes: u32) {
-        let (place, image) = (place.display(), image.display());
-        self.run(&[
-            "sh",
-            "-c",
-            &format!(
-                "truncate -s {megabytes}M '{image}' && mkfs.ext4 -q -m 0 '{image}' && \
-                 mount -o loop '{image}' '{place}' && rmdir '{place}/lost+found'"
-            ),
-        ]);
+    pub(crate) fn mount_file_system(&self, mount_point: &Path, image: &Path, megabytes: u32) {
+        let mount_point = mount_point.display();
+        let image = image.display();
+        let script = format!(
+            "truncate -s {megabytes}M '{image}' && mkfs.ext4 -q -m 0 '{image}' && \
+             mount -o loop '{image}' '{mount_point}' && rmdir '{mount_point}/lost+found'"
+        );
+        self.run(&["sh", "-c", &script]);
     }
 
     /// Blocks writes to the disk, like a hung controller, until the returned value is dropped.
-    pub(crate) fn freeze_disk(&self, place: &Path) -> FrozenDisk {
-        self.run(&["fsfreeze", "--freeze", &place.display().to_string()]);
+    pub(crate) fn freeze_disk(&self, mount_point: &Path) -> FrozenDisk {
+        self.run(&["fsfreeze", "--freeze", &mount_point.display().to_string()]);
         FrozenDisk {
             host: self.pid(),
-            place: place.to_owned(),
+            mount_point: mount_point.to_owned(),
         }
     }
 
@@ -227,21 +239,21 @@ impl Namespace {
     /// Removes all packet filters and brings the link up.
     pub(crate) fn heal(&self) {
         within(self.pid(), &["iptables", "-w", "-F"]);
-        self.set_cable(true);
+        self.link_up();
     }
 }
 
 /// A frozen file system. It is thawed on drop, because not even SIGKILL ends a process that is blocked on it.
 pub struct FrozenDisk {
     host: u32,
-    place: PathBuf,
+    mount_point: PathBuf,
 }
 
 impl Drop for FrozenDisk {
     fn drop(&mut self) {
         within(
             self.host,
-            &["fsfreeze", "--unfreeze", &self.place.display().to_string()],
+            &["fsfreeze", "--unfreeze", &self.mount_point.display().to_string()],
         );
     }
 }
@@ -278,10 +290,12 @@ impl Drop for Namespace {
     }
 }
 
-/// Runs a command inside the namespaces of a process.
+/// Runs a command inside the namespaces of a process, and returns its stdout. Panics if it fails.
 pub(super) fn within(pid: u32, args: &[&str]) -> String {
-    let entry = enter(pid);
-    command(&[&["nsenter", &entry[0], &entry[1]], args].concat())
+    let [network, mount] = enter(pid);
+    let mut line = vec!["nsenter", &network, &mount];
+    line.extend(args);
+    command(&line)
 }
 
 /// Returns the `nsenter` arguments for a holder's namespaces.
@@ -292,8 +306,20 @@ pub(super) fn enter(pid: u32) -> [String; 2] {
     ]
 }
 
+/// Returns whether this process is root and may create network and mount namespaces.
+fn can_create_namespaces() -> bool {
+    if !rustix::process::geteuid().is_root() {
+        return false;
+    }
+
+    let trial = std::process::Command::new("unshare")
+        .args(["--net", "--mount", "true"])
+        .output();
+    trial.is_ok_and(|output| output.status.success())
+}
+
 /// Starts a process in new network and mount namespaces, and waits until they exist.
-fn holder(orphan_policy: OrphanPolicy) -> Process {
+fn start_holder(orphan_policy: OrphanPolicy) -> Process {
     let args = ["--net", "--mount", "sleep", "infinity"].map(String::from);
     let holder = Process::start(
         orphan_policy,
@@ -303,13 +329,15 @@ fn holder(orphan_policy: OrphanPolicy) -> Process {
         &[],
         Path::new("/dev/null"),
     );
+
     // Once `unshare` has executed `sleep`, both namespaces exist and mounts are private.
-    let name = format!("/proc/{}/comm", holder.pid());
+    let name_file = format!("/proc/{}/comm", holder.pid());
+    let runs_sleep = || std::fs::read_to_string(&name_file).is_ok_and(|name| name.trim() == "sleep");
     let since = Instant::now();
-    while std::fs::read_to_string(&name).map_or(true, |name| name.trim() != "sleep") {
+    while !runs_sleep() {
         assert!(
             since.elapsed() < Duration::from_secs(10),
-            "no namespaces after 10 s for the process behind {name}"
+            "no namespaces after 10 s for the process behind {name_file}"
         );
         std::thread::sleep(Duration::from_millis(1));
     }

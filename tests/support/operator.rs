@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use mysql_async::prelude::Queryable;
+
 use super::checks::wait_for;
 use super::cluster::Cluster;
 use super::host::Kind;
@@ -12,19 +14,22 @@ impl Cluster {
     /// count.
     pub async fn inject_empty_transactions(&self, old: &str, primary: &str) -> usize {
         let primary = self.host(primary);
-        let of_primary: String = primary.value("SELECT @@global.gtid_executed").await;
-        let extra: String = self
+        let primary_executed: String = primary.value("SELECT @@global.gtid_executed").await;
+        let errant: String = self
             .host(old)
-            .value(&format!("SELECT GTID_SUBTRACT(@@global.gtid_executed, '{of_primary}')"))
+            .value(&format!(
+                "SELECT GTID_SUBTRACT(@@global.gtid_executed, '{primary_executed}')"
+            ))
             .await;
-        let all = single_gtids(&extra);
-        for gtid in &all {
-            let named = format!("SET gtid_next = '{gtid}'");
+
+        let gtids = single_gtids(&errant);
+        for gtid in &gtids {
+            let set_gtid_next = format!("SET gtid_next = '{gtid}'");
             primary
-                .execute(&[&named, "BEGIN", "COMMIT", "SET gtid_next = AUTOMATIC"])
+                .execute(&[&set_gtid_next, "BEGIN", "COMMIT", "SET gtid_next = AUTOMATIC"])
                 .await;
         }
-        all.len()
+        gtids.len()
     }
 
     /// Waits until `old` is a replica of `primary`, calling `inject_empty_transactions` if it has diverged. Returns
@@ -35,10 +40,12 @@ impl Cluster {
             if !self.host(old).is_running(Kind::Mysqld) {
                 self.start_mysqld(old).await;
             }
+
             let topology = self.tree.get("topology").await?.ok_or("there is no topology")?;
             if topology["primary"] == primary && topology["members"][old]["state"] == "READ" {
                 return Ok(());
             }
+
             let agent = self
                 .tree
                 .get(&format!("agents/{old}"))
@@ -55,7 +62,7 @@ impl Cluster {
 }
 
 /// The timeout for cloning the primary.
-const CLONE: Duration = Duration::from_secs(60);
+const CLONE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Cluster {
     /// Replaces the data of `host` with a clone of `primary`. mysqld then exits, and the caller must restart it.
@@ -63,41 +70,46 @@ impl Cluster {
     /// CLONE fails under `super_read_only` (seen on 9.7), so this leaves only `read_only` set. The host's agent and
     /// guard must be stopped, or they would fence the server.
     pub async fn rebuild(&self, host: &str, primary: &str) -> Result<(), String> {
-        use mysql_async::prelude::Queryable;
-        let (host, donor) = (self.host(host), format!("{}:{MYSQL_PORT}", self.host(primary).address));
+        let host = self.host(host);
+        let donor_address = self.host(primary).address;
+        let donor = format!("{donor_address}:{MYSQL_PORT}");
+        let allow_donor = format!("SET GLOBAL clone_valid_donor_list = '{donor}'");
+        let clone_instance =
+            format!("CLONE INSTANCE FROM 'agent'@'{donor_address}':{MYSQL_PORT} IDENTIFIED BY 'agent-secret'");
+
         let mut conn = host.connect(false).await?;
-        let copy = async {
+        let cloning = async {
             conn.query_drop("SET GLOBAL super_read_only = OFF").await?;
-            conn.query_drop(format!("SET GLOBAL clone_valid_donor_list = '{donor}'"))
-                .await?;
-            conn.query_drop(format!(
-                "CLONE INSTANCE FROM 'agent'@'{}':{MYSQL_PORT} IDENTIFIED BY 'agent-secret'",
-                self.host(primary).address
-            ))
-            .await
+            conn.query_drop(allow_donor).await?;
+            conn.query_drop(clone_instance).await
         };
+
         // Error 3707: the clone succeeded, but mysqld has no supervisor to restart it.
         const SHUT_DOWN: u16 = 3707;
-        match tokio::time::timeout(CLONE, copy).await {
+        match tokio::time::timeout(CLONE_TIMEOUT, cloning).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(mysql_async::Error::Server(error))) if error.code == SHUT_DOWN => Ok(()),
             Ok(Err(error)) => Err(format!("cloning {primary} to {}: {error}", host.name)),
-            Err(_) => Err(format!("cloning {primary} to {} took longer than {CLONE:?}", host.name)),
+            Err(_) => Err(format!(
+                "cloning {primary} to {} took longer than {CLONE_TIMEOUT:?}",
+                host.name
+            )),
         }
     }
 }
 
 /// Expands a GTID set such as `uuid:1:5-7` into single GTIDs.
 fn single_gtids(set: &str) -> Vec<String> {
-    let mut all = Vec::new();
+    let mut gtids = Vec::new();
     for part in set.split(',').map(str::trim).filter(|part| !part.is_empty()) {
-        let mut args = part.split(':');
-        let uuid = args.next().unwrap_or_default();
-        for interval in args {
+        let mut fields = part.split(':');
+        let uuid = fields.next().unwrap_or_default();
+        for interval in fields {
             let (first, last) = interval.split_once('-').unwrap_or((interval, interval));
-            let (first, last): (u64, u64) = (first.parse().expect("a number"), last.parse().expect("a number"));
-            all.extend((first..=last).map(|number| format!("{uuid}:{number}")));
+            let first: u64 = first.parse().expect("a number");
+            let last: u64 = last.parse().expect("a number");
+            gtids.extend((first..=last).map(|number| format!("{uuid}:{number}")));
         }
     }
-    all
+    gtids
 }

@@ -59,6 +59,7 @@ impl Default for ClusterOptions {
             // Tests fail over more than once.
             ("failover.cooldown", json!("0s")),
         ];
+
         Self {
             name: "live".into(),
             binary: super::binary(),
@@ -107,11 +108,12 @@ impl ClusterOptions {
         Self { guards: false, ..self }
     }
 
-    /// Uses the defaults of `heartbeat.stall_timeout`, and of the session timeout without the failsafe, which are longer.
+    /// Uses the agent's longer defaults for `heartbeat.stall_timeout` and, without the failsafe, the session timeout.
     pub fn default_timing(mut self) -> Self {
-        let shortened = Self::default().settings;
-        self.settings
-            .retain(|setting| setting.1.starts_with("failover.") || !shortened.contains(setting));
+        let mut shortened_timings = Self::default().settings;
+        shortened_timings.retain(|(_, key, _)| !key.starts_with("failover."));
+
+        self.settings.retain(|setting| !shortened_timings.contains(setting));
         self
     }
 
@@ -155,6 +157,7 @@ impl ClusterOptions {
             ZOOKEEPER_PORT
         };
         let members: Vec<String> = ensemble.iter().map(|member| format!("{member}:{port}")).collect();
+
         let mut file = json!({
             "cluster": self.name,
             "name": host,
@@ -170,17 +173,25 @@ impl ClusterOptions {
             "state_dir": folder.join("state"),
             "run_dir": folder.join("run"),
         });
+
         if self.secure {
-            let at = |name: &str| folder.join("tls").join(name);
-            let tls =
-                json!({"ca_file": at("ca.pem"), "cert_file": at("agent-cert.pem"), "key_file": at("agent-key.pem")});
+            let tls_folder = folder.join("tls");
+            let tls = json!({
+                "ca_file": tls_folder.join("ca.pem"),
+                "cert_file": tls_folder.join("agent-cert.pem"),
+                "key_file": tls_folder.join("agent-key.pem"),
+            });
             put(&mut file, "zookeeper.tls", tls.clone());
             put(&mut file, "mysql.tls", tls);
             put(&mut file, "mysql.replication.tls", json!(true));
         }
-        for (_, key, value) in self.settings.iter().filter(|(of, ..)| of == "*" || of == host) {
-            put(&mut file, key, value.clone());
+
+        for (target_host, key, value) in &self.settings {
+            if target_host == "*" || target_host == host {
+                put(&mut file, key, value.clone());
+            }
         }
+
         serde_yaml::to_string(&file).expect("JSON can be written as YAML")
     }
 
@@ -190,24 +201,23 @@ impl ClusterOptions {
             .zip(ensemble)
             .map(|(id, member)| format!("server.{id}={member}:12888:13888\n"))
             .collect();
-        let is_timing = |line: &&str| {
-            line.split_once('=').is_some_and(|(key, _)| {
-                ["Time", "Limit", "Timeout", "NotificationInterval"]
-                    .iter()
-                    .any(|end| key.ends_with(end))
-            })
-        };
-        let timing = include_str!("../../packaging/zoo.cfg").lines().filter(is_timing);
-        let settings: Vec<&str> = timing.chain(self.zookeeper.iter().map(String::as_str)).collect();
-        format!(
+
+        let packaged = include_str!("../../packaging/zoo.cfg");
+        let mut settings: Vec<&str> = packaged.lines().filter(|line| is_timing_setting(line)).collect();
+        settings.extend(self.zookeeper.iter().map(String::as_str));
+
+        let config = format!(
             "dataDir={}\n{}\nclientPort={ZOOKEEPER_PORT}\nclientPortAddress={address}\n\
-             maxClientCnxns=0\nadmin.enableServer=false\n4lw.commands.whitelist=srvr,stat,mntr,ruok,cons,dump\n{servers}",
+             maxClientCnxns=0\nadmin.enableServer=false\n\
+             4lw.commands.whitelist=srvr,stat,mntr,ruok,cons,dump\n{servers}",
             folder.join("zookeeper").display(),
             settings.join("\n"),
-        ) + &self.secure_port(address, folder)
+        );
+        config + &self.zookeeper_tls_settings(address, folder)
     }
 
-    fn secure_port(&self, address: Ipv4Addr, folder: &Path) -> String {
+    /// Returns the lines of `zoo.cfg` for the TLS client port, or an empty string if the cluster does not use TLS.
+    fn zookeeper_tls_settings(&self, address: Ipv4Addr, folder: &Path) -> String {
         if !self.secure {
             return String::new();
         }
@@ -224,40 +234,56 @@ impl ClusterOptions {
     pub(super) fn write_certificates(&self, authority: &Authority, address: Ipv4Addr, folder: &Path) {
         let folder = folder.join("tls");
         std::fs::create_dir_all(&folder).expect("the certificate directory can be created");
-        let own = authority.sign(&[&address.to_string()]);
+
+        let server = authority.sign(&[&address.to_string()]);
         certificates::write(&folder, "ca.pem", &authority.pem);
-        certificates::write(&folder, "server.pem", &own.together());
-        own.write(&folder, "server");
+        certificates::write(&folder, "server.pem", &server.together());
+        server.write(&folder, "server");
+
         let (_, key) = authority.sign(&["agent"]).write(&folder, "agent");
         std::fs::set_permissions(key, std::fs::Permissions::from_mode(0o600)).expect("the file mode can be set");
     }
 
     /// Returns mysqld's TLS options.
     pub(super) fn secure_mysqld(&self, folder: &Path) -> Vec<String> {
-        let at = |name: &str| folder.join("tls").join(name).display().to_string();
-        match self.secure {
-            false => Vec::new(),
-            true => vec![
-                "--require-secure-transport=ON".into(),
-                format!("--ssl-ca={}", at("ca.pem")),
-                format!("--ssl-cert={}", at("server-cert.pem")),
-                format!("--ssl-key={}", at("server-key.pem")),
-            ],
+        if !self.secure {
+            return Vec::new();
         }
+
+        let tls_folder = folder.join("tls");
+        vec![
+            "--require-secure-transport=ON".into(),
+            format!("--ssl-ca={}", tls_folder.join("ca.pem").display()),
+            format!("--ssl-cert={}", tls_folder.join("server-cert.pem").display()),
+            format!("--ssl-key={}", tls_folder.join("server-key.pem").display()),
+        ]
     }
 
-    /// The digest user of the agents, where they have one.
+    /// Returns the agents' digest user and password, or `None` unless both are set for all hosts.
     pub(super) fn zookeeper_auth(&self) -> Option<(String, String)> {
-        let last = |key: &str| {
-            let set = self
-                .settings
-                .iter()
-                .rev()
-                .find(|(host, name, _)| host == "*" && name == key);
-            set.and_then(|(_, _, value)| value.as_str().map(str::to_owned))
-        };
-        last("zookeeper.auth.user").zip(last("zookeeper.auth.password"))
+        let user = self.shared_setting("zookeeper.auth.user")?;
+        let password = self.shared_setting("zookeeper.auth.password")?;
+        Some((user.to_owned(), password.to_owned()))
     }
+
+    /// Returns the value that `key` was last set to for all hosts, or `None` if it is unset or not a string.
+    fn shared_setting(&self, key: &str) -> Option<&str> {
+        let (_, _, value) = self
+            .settings
+            .iter()
+            .rfind(|(host, name, _)| host == "*" && name == key)?;
+        value.as_str()
+    }
+}
+
+/// Returns whether a line of `zoo.cfg` sets a timeout or an interval.
+fn is_timing_setting(line: &str) -> bool {
+    const SUFFIXES: [&str; 4] = ["Time", "Limit", "Timeout", "NotificationInterval"];
+
+    let Some((key, _)) = line.split_once('=') else {
+        return false;
+    };
+    SUFFIXES.iter().any(|suffix| key.ends_with(suffix))
 }
 
 /// Changes a key in an agent's configuration file. The write is atomic, because a subcommand may be reading it.
@@ -265,25 +291,26 @@ pub(super) fn change(file: &Path, key: &str, value: Value) {
     let text = std::fs::read_to_string(file).expect("the configuration can be read");
     let mut tree: Value = serde_yaml::from_str(&text).expect("the configuration is YAML");
     put(&mut tree, key, value);
-    let (new, text) = (
-        file.with_extension("new"),
-        serde_yaml::to_string(&tree).expect("JSON can be written as YAML"),
-    );
-    std::fs::write(&new, text)
-        .and_then(|()| std::fs::rename(&new, file))
-        .expect("the file is writable");
+
+    let changed = serde_yaml::to_string(&tree).expect("JSON can be written as YAML");
+    let temporary = file.with_extension("new");
+    std::fs::write(&temporary, changed).expect("the file is writable");
+    std::fs::rename(&temporary, file).expect("the file is writable");
 }
 
 /// Sets a dotted `key`, creating missing parents. A null value removes the key.
 pub(super) fn put(tree: &mut Value, key: &str, value: Value) {
-    match key.split_once('.') {
-        None if value.is_null() => drop(tree.as_object_mut().map(|object| object.remove(key))),
-        None => tree[key] = value,
-        Some((first, rest)) => {
-            if !tree[first].is_object() {
-                tree[first] = Value::Object(Map::new());
-            }
-            put(&mut tree[first], rest, value);
+    if let Some((section, rest)) = key.split_once('.') {
+        if !tree[section].is_object() {
+            tree[section] = Value::Object(Map::new());
         }
+        put(&mut tree[section], rest, value);
+        return;
+    }
+
+    if !value.is_null() {
+        tree[key] = value;
+    } else if let Some(object) = tree.as_object_mut() {
+        object.remove(key);
     }
 }

@@ -27,12 +27,12 @@ use super::sql::connect_root;
 
 const ROUND: Duration = Duration::from_millis(10);
 /// A server that takes longer to reply is treated as paused or down.
-const PATIENCE: Duration = Duration::from_millis(250);
-const QUESTION: &str = "SELECT NOT @@global.read_only AND NOT @@global.offline_mode, \
+const REPLY_TIMEOUT: Duration = Duration::from_millis(250);
+const FULL_QUERY: &str = "SELECT NOT @@global.read_only AND NOT @@global.offline_mode, \
     (SELECT COUNT_STAR FROM performance_schema.events_statements_summary_global_by_event_name \
      WHERE EVENT_NAME = 'statement/sql/set_option')";
 /// For a server that was read-only. It forms no span, so its SET statements need not be counted, which is expensive.
-const SHORT_QUESTION: &str = "SELECT NOT @@global.read_only AND NOT @@global.offline_mode";
+const SHORT_QUERY: &str = "SELECT NOT @@global.read_only AND NOT @@global.offline_mode";
 
 /// The result of one probe query.
 #[derive(Clone, Copy, Debug)]
@@ -60,7 +60,7 @@ impl Span {
         self.from <= other.from && other.to <= self.to
     }
 
-    /// Returns the intersection of two spans.
+    /// Returns the intersection of two spans, or `None` if they are disjoint.
     pub fn common(self, other: Self) -> Option<Self> {
         let both = Self {
             from: self.from.max(other.from),
@@ -102,8 +102,8 @@ impl ReadOnlyProbe {
         self.stop.send_replace(true);
         let mut samples = BTreeMap::new();
         while let Some(result) = self.tasks.join_next().await {
-            let (host, other_span) = result.expect("a probe does not panic");
-            samples.insert(host, other_span);
+            let (host, host_samples) = result.expect("a probe does not panic");
+            samples.insert(host, host_samples);
         }
         Probed {
             started: self.started,
@@ -112,47 +112,54 @@ impl ReadOnlyProbe {
     }
 }
 
+/// Samples a server once per `round` until it is told to stop. Returns the host's name and its samples.
 async fn probe(host: Arc<Host>, round: Duration, stopped: watch::Receiver<bool>) -> (String, Vec<Sample>) {
-    let mut samples = Vec::new();
-    let mut conn: Option<Conn> = None;
-    let mut connection = 0;
+    let mut samples: Vec<Sample> = Vec::new();
+    let mut idle_conn: Option<Conn> = None;
+    let mut connection_number = 0;
     let mut rounds = tokio::time::interval(round);
     rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
     while !*stopped.borrow() {
         rounds.tick().await;
-        let mut open = match conn.take() {
-            Some(open) => open,
-            None => match tokio::time::timeout(PATIENCE, connect_root(host.socket())).await {
-                Ok(Ok(open)) => open,
+
+        let mut conn = match idle_conn.take() {
+            Some(conn) => conn,
+            None => match tokio::time::timeout(REPLY_TIMEOUT, connect_root(host.socket())).await {
+                Ok(Ok(conn)) => conn,
                 _ => continue,
             },
         };
-        let was_read_only = samples.last().is_some_and(|last: &Sample| !last.writable);
+
+        let was_read_only = samples.last().is_some_and(|last| !last.writable);
         let asked = Instant::now();
-        match tokio::time::timeout(PATIENCE, ask(&mut open, was_read_only)).await {
-            Ok(Ok(Some((writable, sets)))) => {
-                samples.push(Sample {
-                    asked,
-                    answered: Instant::now(),
-                    writable,
-                    sets,
-                    connection,
-                });
-                conn = Some(open);
-            }
+        let reply = tokio::time::timeout(REPLY_TIMEOUT, ask(&mut conn, was_read_only)).await;
+        let Ok(Ok(Some((writable, sets)))) = reply else {
             // Drop the connection, so that a late reply is not matched to a later query.
-            _ => connection += 1,
-        }
+            connection_number += 1;
+            continue;
+        };
+
+        samples.push(Sample {
+            asked,
+            answered: Instant::now(),
+            writable,
+            sets,
+            connection: connection_number,
+        });
+        idle_conn = Some(conn);
     }
+
     (host.name.clone(), samples)
 }
 
-/// Returns whether the server is writable, and its count of SET statements.
+/// Returns whether the server is writable, and its count of SET statements. The count is `None` if the server was
+/// read-only and still is.
 async fn ask(conn: &mut Conn, was_read_only: bool) -> mysql_async::Result<Option<(bool, Option<u64>)>> {
-    if was_read_only && conn.query_first(SHORT_QUESTION).await? == Some(false) {
+    if was_read_only && conn.query_first(SHORT_QUERY).await? == Some(false) {
         return Ok(Some((false, None)));
     }
-    conn.query_first(QUESTION).await
+    conn.query_first(FULL_QUERY).await
 }
 
 /// The samples collected by a probe.
@@ -185,28 +192,41 @@ impl Probed {
 
     /// Returns all overlaps. The same one may appear more than once.
     pub fn overlaps(&self) -> Vec<(String, String, Span)> {
-        let mut all = Vec::new();
+        let mut overlaps = Vec::new();
         for one in self.samples.keys() {
-            let spans = self.writable_spans(one);
-            for (other, samples) in self.samples.iter().filter(|(other, _)| *other != one) {
-                let windows = samples.iter().filter(|s| s.writable).map(|s| Span {
-                    from: s.asked,
-                    to: s.answered,
-                });
-                let within = windows.filter(|window| spans.iter().any(|span| span.contains(*window)));
-                all.extend(
-                    within
-                        .chain(self.met(one, other))
-                        .map(|span| (one.clone(), other.clone(), span)),
-                );
+            for other in self.samples.keys().filter(|other| *other != one) {
+                let mut evidence = self.enclosed_samples(one, other);
+                evidence.extend(self.common_spans(one, other));
+
+                for span in evidence {
+                    overlaps.push((one.clone(), other.clone(), span));
+                }
             }
         }
-        all
+        overlaps
+    }
+
+    /// Returns the query interval of each writable sample of `other` that lies within a writable span of `one`.
+    fn enclosed_samples(&self, one: &str, other: &str) -> Vec<Span> {
+        let spans = self.writable_spans(one);
+
+        let mut enclosed = Vec::new();
+        for sample in &self.samples[other] {
+            let query = Span {
+                from: sample.asked,
+                to: sample.answered,
+            };
+            if sample.writable && spans.iter().any(|span| span.contains(query)) {
+                enclosed.push(query);
+            }
+        }
+        enclosed
     }
 
     /// Returns the spans in which both servers were writable.
-    fn met(&self, one: &str, other: &str) -> Vec<Span> {
-        let (spans, others) = (self.writable_spans(one), self.writable_spans(other));
+    fn common_spans(&self, one: &str, other: &str) -> Vec<Span> {
+        let spans = self.writable_spans(one);
+        let others = self.writable_spans(other);
         spans
             .iter()
             .flat_map(|span| others.iter().filter_map(|other_span| span.common(*other_span)))
@@ -216,14 +236,21 @@ impl Probed {
     /// Returns the total time for which two servers were provably writable at once. An overlap shown by a single sample
     /// has no length and adds nothing.
     pub fn overlapping(&self) -> Duration {
-        let names = || self.samples.keys();
-        let pairs = names().flat_map(|one| names().filter(move |other| *other > one).map(move |other| (one, other)));
-        let mut spans: Vec<Span> = pairs.flat_map(|(one, other)| self.met(one, other)).collect();
+        let mut spans = Vec::new();
+        for one in self.samples.keys() {
+            for other in self.samples.keys().filter(|other| *other > one) {
+                spans.extend(self.common_spans(one, other));
+            }
+        }
         spans.sort_by_key(|span| span.from);
-        let (mut total, mut until) = (Duration::ZERO, self.started);
+
+        // The spans of different pairs may cover the same time, which counts only once.
+        let mut total = Duration::ZERO;
+        let mut counted_until = self.started;
         for span in spans {
-            total += span.to.saturating_duration_since(span.from.max(until));
-            until = until.max(span.to);
+            let uncounted_from = span.from.max(counted_until);
+            total += span.to.saturating_duration_since(uncounted_from);
+            counted_until = counted_until.max(span.to);
         }
         total
     }
@@ -238,18 +265,12 @@ impl Probed {
 
     /// Panics if two servers were provably writable at once, or if there are no usable samples.
     pub fn assert_one_writer(&self) {
-        let all = self
-            .samples
-            .values()
-            .flatten()
-            .filter(|sample| sample.sets.is_some())
-            .count();
-        assert!(all > 0, "no server answered the probe, so it proves nothing");
+        let has_usable_sample = self.samples.values().flatten().any(|sample| sample.sets.is_some());
+        assert!(has_usable_sample, "no server answered the probe, so it proves nothing");
+
         if let Some((one, other, when)) = self.overlap() {
-            let (from, to) = (
-                when.from.duration_since(self.started),
-                when.to.duration_since(self.started),
-            );
+            let from = when.from.duration_since(self.started);
+            let to = when.to.duration_since(self.started);
             panic!("{one} and {other} were both writable from {from:?} to {to:?} after the probe's start");
         }
     }
@@ -257,22 +278,21 @@ impl Probed {
 
 /// Merges consecutive samples into writable spans.
 pub fn spans(samples: &[Sample]) -> Vec<Span> {
-    let mut all: Vec<Span> = Vec::new();
-    // Whether the last span extends to the previous sample.
-    let mut joined = false;
-    for pair in samples.windows(2) {
-        let [before, after] = pair else { continue };
-        let no_set = before.sets.is_some() && before.sets == after.sets;
-        let throughout = before.writable && after.writable && no_set && before.connection == after.connection;
-        match all.last_mut() {
-            Some(last) if throughout && joined => last.to = after.asked,
-            _ if throughout => all.push(Span {
-                from: before.answered,
-                to: after.asked,
+    samples
+        .chunk_by(is_writable_between)
+        .filter_map(|run| match run {
+            [first, .., last] => Some(Span {
+                from: first.answered,
+                to: last.asked,
             }),
-            _ => {}
-        }
-        joined = throughout;
-    }
-    all
+            // A single sample proves no span.
+            _ => None,
+        })
+        .collect()
+}
+
+/// Returns whether two consecutive samples prove that the server was writable for the whole time between them.
+fn is_writable_between(before: &Sample, after: &Sample) -> bool {
+    let no_set_ran = before.sets.is_some() && before.sets == after.sets;
+    before.writable && after.writable && no_set_ran && before.connection == after.connection
 }

@@ -44,7 +44,8 @@ impl Process {
         }
         args.push(program.display().to_string());
         args.extend_from_slice(arguments);
-        let open = || {
+
+        let open_log = || {
             File::options()
                 .create(true)
                 .append(true)
@@ -56,8 +57,8 @@ impl Process {
         command
             .args(&args[1..])
             .stdin(Stdio::null())
-            .stdout(open())
-            .stderr(open())
+            .stdout(open_log())
+            .stderr(open_log())
             .process_group(0);
         Self {
             child: spawn_from_spawner_thread(command),
@@ -94,6 +95,7 @@ impl Process {
     /// Sends SIGTERM and waits for the exit. Panics after `limit`.
     pub(crate) async fn terminate(&mut self, what: &str, limit: Duration) -> ExitStatus {
         self.signal(Signal::TERM);
+
         let since = Instant::now();
         loop {
             if let Some(status) = self.exit_status() {
@@ -112,31 +114,38 @@ impl Process {
 /// Spawns every child from one permanent thread. The kernel sends the parent-death signal when the forking *thread*
 /// exits, and an async runtime's threads can exit early.
 fn spawn_from_spawner_thread(command: Command) -> Child {
-    type Order = (Command, mpsc::Sender<std::io::Result<Child>>);
-    static SPAWNER: OnceLock<Mutex<mpsc::Sender<Order>>> = OnceLock::new();
-    let spawner = SPAWNER.get_or_init(|| {
-        let (sender, orders) = mpsc::channel::<Order>();
-        std::thread::Builder::new()
-            .name("nursery".into())
-            .spawn(move || {
-                for (mut command, reply) in orders {
-                    let _ = reply.send(command.spawn());
-                }
-            })
-            .expect("a thread can be started");
-        Mutex::new(sender)
-    });
-    let name = command.get_program().to_os_string();
+    static SPAWNER: OnceLock<Mutex<mpsc::Sender<SpawnRequest>>> = OnceLock::new();
+    let spawner = SPAWNER.get_or_init(|| Mutex::new(start_spawner_thread()));
+
+    let program = command.get_program().to_os_string();
     let (reply, answer) = mpsc::channel();
     spawner
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
-        .send((command, reply))
+        .send(SpawnRequest { command, reply })
         .expect("the spawner thread is running");
-    answer
-        .recv()
-        .expect("the spawner thread replies")
-        .unwrap_or_else(|error| panic!("cannot start {}: {error}", name.display()))
+
+    let spawned = answer.recv().expect("the spawner thread replies");
+    spawned.unwrap_or_else(|error| panic!("cannot start {}: {error}", program.display()))
+}
+
+struct SpawnRequest {
+    command: Command,
+    reply: mpsc::Sender<std::io::Result<Child>>,
+}
+
+/// Starts a thread that spawns each command that is sent to the returned channel.
+fn start_spawner_thread() -> mpsc::Sender<SpawnRequest> {
+    let (sender, requests) = mpsc::channel::<SpawnRequest>();
+    std::thread::Builder::new()
+        .name("nursery".into())
+        .spawn(move || {
+            for mut request in requests {
+                let _ = request.reply.send(request.command.spawn());
+            }
+        })
+        .expect("a thread can be started");
+    sender
 }
 
 /// `VmRSS` of a process, in kB.
@@ -160,13 +169,16 @@ fn memory_kb(pid: u32, field: &str) -> u64 {
 
 /// Returns the processor time that a process has used, in steps of 10 ms.
 pub fn cpu_time(pid: u32) -> Duration {
+    const FIELDS_BETWEEN_NAME_AND_UTIME: usize = 11;
+
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("the process is running");
     // The name, in brackets, may contain anything.
     let (_, fields) = text.rsplit_once(')').expect("the name is in brackets");
-    let user_and_system = fields.split_whitespace().skip(11).take(2);
+    let user_and_system = fields.split_whitespace().skip(FIELDS_BETWEEN_NAME_AND_UTIME).take(2);
     let ticks: u64 = user_and_system
         .map(|field| field.parse::<u64>().expect("a number"))
         .sum();
+
     // `USER_HZ` is 100 on every Linux that Rust runs on.
     Duration::from_millis(ticks * 10)
 }
@@ -189,12 +201,26 @@ pub(crate) fn command(args: &[&str]) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
+/// Blocks until all threads of a process have stopped after a SIGSTOP.
+pub(crate) fn wait_until_stalled(pid: u32) {
+    while !is_stalled(pid) {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
 /// Returns whether all threads have stopped. SIGSTOP is asynchronous: each thread first finishes its kernel work.
 pub fn is_stalled(pid: u32) -> bool {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("the process is running");
-    let mut states = threads
-        .flatten()
-        .map(|thread| std::fs::read_to_string(thread.path().join("stat")));
-    // "ID (NAME) STATE …"
-    states.all(|stat| stat.is_ok_and(|stat| stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('T'))))
+    threads.flatten().all(|thread| is_thread_stopped(&thread.path()))
+}
+
+/// Returns whether the thread with this `/proc` directory is stopped by a signal.
+fn is_thread_stopped(directory: &Path) -> bool {
+    let Ok(stat) = std::fs::read_to_string(directory.join("stat")) else {
+        return false;
+    };
+
+    // The format is "ID (NAME) STATE …".
+    stat.rsplit_once(") ")
+        .is_some_and(|(_, after_name)| after_name.starts_with('T'))
 }

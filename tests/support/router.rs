@@ -31,28 +31,35 @@ impl Cluster {
 
     /// Like [`Self::start_router`]. `config` has further top-level sections.
     pub fn start_router_with(&self, settings: Value, mut config: Value) -> Router {
-        let (writes, http) = (free(), free());
-        let reads = self.sandbox.sockets().join(format!("router-{writes}.sock"));
+        let port = free();
+        let http = free();
+        let name = format!("router-{port}");
+        let reads = self.sandbox.sockets().join(format!("{name}.sock"));
+
         let mut route = json!({
-            "writes": format!("127.0.0.1:{writes}"), "reads": reads, "http": format!("127.0.0.1:{http}"),
-            "state_dir": self.sandbox.folder().join(format!("router-{writes}")),
+            "writes": format!("127.0.0.1:{port}"),
+            "reads": reads,
+            "http": format!("127.0.0.1:{http}"),
+            "state_dir": self.sandbox.folder().join(&name),
         });
         for (key, value) in settings.as_object().into_iter().flatten() {
             route[key] = value.clone();
         }
         let state = route["state_dir"].as_str().expect("state_dir is a string").into();
-        let file = self.sandbox.folder().join(format!("router-{writes}.yaml"));
+
         config["cluster"] = json!(self.options.name);
         if config["zookeeper"].is_null() {
             config["zookeeper"] = json!({"hosts": self.ensemble()});
         }
         config["route"] = route;
+        let file = self.sandbox.folder().join(format!("{name}.yaml"));
         std::fs::write(&file, config.to_string()).expect("the router's configuration can be written");
+
         let args = ["route", "--config", &file.display().to_string()];
-        let program = self.start_program(&format!("router-{writes}"), &binary(), &args);
+        let program = self.start_program(&name, &binary(), &args);
         Router {
             program,
-            port: writes,
+            port,
             reads,
             http,
             state,
@@ -82,7 +89,7 @@ impl Router {
         self.program.pid()
     }
 
-    /// What it has logged.
+    /// Returns the router's log.
     pub fn log(&self) -> String {
         self.program.log()
     }

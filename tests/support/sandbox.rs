@@ -1,5 +1,6 @@
 //! A test's environment: its directory, network and async runtime.
 
+use std::any::Any;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -25,26 +26,27 @@ struct Inner {
 /// Runs a test in a new environment. Its files are removed on success, and kept after a panic until the test runs
 /// again. `.config/nextest.toml` decides how many tests run at once.
 pub fn run<T: Send>(name: &str, body: impl AsyncFnOnce(Sandbox) -> T + Send) -> T {
-    run_bound(name, "target/live", OrphanPolicy::Bound, body)
+    run_in_sandbox(name, "target/live", OrphanPolicy::Bound, body)
 }
 
 /// Like [`run`], but on a real disk: `tests/run` mounts a tmpfs over the usual directory.
 pub fn run_on_disk<T: Send>(name: &str, body: impl AsyncFnOnce(Sandbox) -> T + Send) -> T {
-    run_bound(name, "target/live-disk", OrphanPolicy::Bound, body)
+    run_in_sandbox(name, "target/live-disk", OrphanPolicy::Bound, body)
 }
 
 /// Like [`run`], but keeps the files and leaves the processes running, unless the body panics.
 pub fn run_kept<T: Send>(name: &str, body: impl AsyncFnOnce(Sandbox) -> T + Send) -> T {
-    run_bound(name, "target/live", OrphanPolicy::Free, body)
+    run_in_sandbox(name, "target/live", OrphanPolicy::Free, body)
 }
 
-fn run_bound<T: Send>(
+/// Runs `body` on its own thread and runtime, in a new sandbox whose directory is below `parent`.
+fn run_in_sandbox<T: Send>(
     name: &str,
     parent: &str,
     orphan_policy: OrphanPolicy,
     body: impl AsyncFnOnce(Sandbox) -> T + Send,
 ) -> T {
-    let perform = move || {
+    let run_test = move || {
         let sandbox = Sandbox::new(name, parent, orphan_policy);
         // Enter before spawning threads. They inherit the namespace, and create their sockets in it.
         sandbox.network().enter();
@@ -56,37 +58,47 @@ fn run_bound<T: Send>(
             .expect("a runtime can be built");
         runtime.block_on(body(sandbox))
     };
+
     // Use a new thread, so that the test runner's thread stays in its own namespace.
-    std::thread::scope(|scope| {
+    let outcome = std::thread::scope(|scope| {
         let thread = std::thread::Builder::new()
             .name(name.into())
-            .spawn_scoped(scope, perform);
+            .spawn_scoped(scope, run_test);
         thread.expect("a thread can be started").join()
-    })
-    .unwrap_or_else(|panic| {
+    });
+
+    outcome.unwrap_or_else(|panic| {
         // Repeat the message after the diagnostics, because often only the end of a log is read or kept.
-        let reason = panic
-            .downcast_ref::<String>()
-            .map(String::as_str)
-            .or_else(|| panic.downcast_ref::<&str>().copied());
-        eprintln!("\n{name} failed: {}", reason.unwrap_or("for a reason that is no text"));
+        let reason = panic_message(panic.as_ref()).unwrap_or("for a reason that is no text");
+        eprintln!("\n{name} failed: {reason}");
         std::panic::resume_unwind(panic)
     })
 }
 
+/// Returns the message of a panic, or `None` if its payload is not text.
+pub fn panic_message(payload: &(dyn Any + Send)) -> Option<&str> {
+    if let Some(message) = payload.downcast_ref::<String>() {
+        return Some(message);
+    }
+    payload.downcast_ref::<&str>().copied()
+}
+
 impl Sandbox {
+    /// Installs the servers if necessary, removes what earlier runs left, and creates the directories and the network.
     fn new(name: &str, parent: &str, orphan_policy: OrphanPolicy) -> Self {
         command(&[&repository().join("tests/servers").display().to_string()]);
         let live = repository().join(parent);
         sweep(&live, name);
+
         let folder = live.join(format!("{name}-{}", std::process::id()));
         // Tests in one process may run concurrently.
         static NUMBER: AtomicU8 = AtomicU8::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let sockets = std::env::temp_dir().join(format!("{SOCKETS}{number}-{}", std::process::id()));
+        let sockets = std::env::temp_dir().join(format!("{SOCKETS_PREFIX}{number}-{}", std::process::id()));
         for path in [&folder, &sockets] {
             std::fs::create_dir_all(path).unwrap_or_else(|error| panic!("cannot create {}: {error}", path.display()));
         }
+
         Self(Arc::new(Inner {
             folder,
             sockets,
@@ -127,6 +139,7 @@ impl Sandbox {
         self.0.orphan_policy
     }
 
+    /// Allocates the number of a new cluster, counting from 0.
     pub(super) fn next_cluster(&self) -> u8 {
         self.0.clusters.fetch_add(1, Ordering::Relaxed)
     }
@@ -144,24 +157,33 @@ impl Sandbox {
 
 /// Installs another MySQL version, with micromamba. Call it before [`run`], whose namespace has no network.
 pub fn install_mysql(version: &str) {
-    let place = format!(
+    let destination = format!(
         "MYSQL_HA_SERVERS={}",
         repository().join("target/servers").join(version).display()
     );
     let script = repository().join("tests/servers").display().to_string();
-    command(&["env", &format!("MYSQL_HA_TEST_VERSION={version}"), &place, &script]);
+    command(&[
+        "env",
+        &format!("MYSQL_HA_TEST_VERSION={version}"),
+        &destination,
+        &script,
+    ]);
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        if std::thread::panicking() {
-            std::fs::write(self.folder.join(KEPT), "").unwrap_or_default();
-            eprintln!("\nthe files of this test are kept in {}", self.folder.display());
-        } else if self.orphan_policy == OrphanPolicy::Free {
+        let has_failed = std::thread::panicking();
+        if !has_failed && self.orphan_policy == OrphanPolicy::Free {
             return;
+        }
+
+        if has_failed {
+            std::fs::write(self.folder.join(FAILURE_MARKER), "").unwrap_or_default();
+            eprintln!("\nthe files of this test are kept in {}", self.folder.display());
         } else {
             std::fs::remove_dir_all(&self.folder).unwrap_or_default();
         }
+
         std::fs::remove_dir_all(&self.sockets).unwrap_or_default();
         if let Network::Namespaces(hub) = &mut self.network {
             hub.kill();
@@ -177,9 +199,9 @@ pub fn lock(name: &str) -> std::fs::File {
     file
 }
 
-const SOCKETS: &str = "mysql-ha-live-";
+const SOCKETS_PREFIX: &str = "mysql-ha-live-";
 /// Marks the folder of a test that failed.
-const KEPT: &str = "FAILED";
+const FAILURE_MARKER: &str = "FAILED";
 
 /// The repository's top folder.
 pub fn repository() -> &'static Path {
@@ -191,19 +213,35 @@ pub fn repository() -> &'static Path {
 
 /// Removes files left by killed runs and by earlier failures of this test. Their processes and namespaces are gone.
 fn sweep(live: &Path, name: &str) {
-    for (folder, prefix) in [(live.to_path_buf(), ""), (std::env::temp_dir(), SOCKETS)] {
-        for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
-            let file = entry.file_name().to_string_lossy().into_owned();
-            let Some((what, pid)) = file.rsplit_once('-').filter(|_| file.starts_with(prefix)) else {
-                continue;
-            };
-            let dead = pid
-                .parse::<u32>()
-                .is_ok_and(|pid| !Path::new(&format!("/proc/{pid}")).exists());
-            let keep = what != name && entry.path().join(KEPT).exists();
-            if dead && !keep && !entry.path().join(LEFT_RUNNING).exists() {
-                std::fs::remove_dir_all(entry.path()).unwrap_or_default();
-            }
+    remove_abandoned(live, "", name);
+    remove_abandoned(&std::env::temp_dir(), SOCKETS_PREFIX, name);
+}
+
+/// Removes the directories in `parent` that start with `prefix` and end in the PID of an exited process. Keeps those of
+/// other tests that failed, and those whose servers were left running.
+fn remove_abandoned(parent: &Path, prefix: &str, test_name: &str) {
+    let Ok(entries) = std::fs::read_dir(parent) else {
+        return;
+    };
+
+    for entry in entries.flatten() {
+        let file_name = entry.file_name().to_string_lossy().into_owned();
+        if !file_name.starts_with(prefix) {
+            continue;
+        }
+        let Some((owner, pid)) = file_name.rsplit_once('-') else {
+            continue;
+        };
+        let Ok(pid) = pid.parse::<u32>() else {
+            continue;
+        };
+
+        let directory = entry.path();
+        let has_exited = !Path::new(&format!("/proc/{pid}")).exists();
+        let is_other_failure = owner != test_name && directory.join(FAILURE_MARKER).exists();
+        let is_left_running = directory.join(LEFT_RUNNING).exists();
+        if has_exited && !is_other_failure && !is_left_running {
+            std::fs::remove_dir_all(directory).unwrap_or_default();
         }
     }
 }

@@ -14,7 +14,8 @@ use super::probe::{Probed, ReadOnlyProbe};
 use super::program::Program;
 use super::sandbox::Sandbox;
 use super::test_bed::LIMIT;
-use super::writer::{Paused, Writer, WriterOptions, Written};
+use super::writer::{Paused, Writer, WriterOptions};
+use super::written::Written;
 
 /// The round trip time between the sites.
 const ROUND_TRIP: Duration = Duration::from_millis(20);
@@ -32,7 +33,7 @@ impl Sites {
         Self::with_round_trip(sandbox, east, west, ROUND_TRIP).await
     }
 
-    /// Like [`Self::start`], at another distance.
+    /// Like [`Self::start`], with `time` as the round trip time between the sites.
     pub async fn with_round_trip(
         sandbox: &Sandbox,
         east: ClusterOptions,
@@ -40,32 +41,31 @@ impl Sites {
         time: Duration,
     ) -> Self {
         sandbox.require_namespaces();
-        let east = Cluster::start(
-            sandbox,
-            ClusterOptions {
-                name: "east".into(),
-                ..east
-            },
-        )
-        .await;
-        let west = Cluster::start(
-            sandbox,
-            ClusterOptions {
-                name: "west".into(),
-                first: 4,
-                ..west
-            },
-        )
-        .await;
+
+        let east_options = ClusterOptions {
+            name: "east".into(),
+            ..east
+        };
+        let west_options = ClusterOptions {
+            name: "west".into(),
+            first: 4,
+            ..west
+        };
+        let east = Cluster::start(sandbox, east_options).await;
+        let west = Cluster::start(sandbox, west_options).await;
+
+        // The packets of both sites pass through one relay.
         let relay = east.delay_routed_packets(time).await;
-        let [one, other] = [&east, &west].map(Cluster::number);
-        east.in_hub(&format!("ip rule add iif br{other} table {}", 100 + u32::from(one)));
+        let table = east.delay_routing_table();
+        east.in_hub(&format!("ip rule add iif br{} table {table}", west.number()));
+
         for cluster in [&east, &west] {
             let gateway = sandbox.network().own_address(cluster.number()).to_string();
             for host in cluster.hosts.iter().chain(&cluster.members) {
                 host.run(&["ip", "route", "replace", "default", "via", &gateway]);
             }
         }
+
         Self {
             east,
             west,
@@ -86,56 +86,57 @@ impl Sites {
 
     /// Drops all packets between the sites.
     pub fn cut(&self) {
-        self.east
-            .in_hub(&format!("ip route replace blackhole default table {}", self.table()));
+        let table = self.east.delay_routing_table();
+        let script = format!("ip route replace blackhole default table {table}");
+        self.east.in_hub(&script);
     }
 
     /// Undoes [`Self::cut`].
     pub fn heal(&self) {
-        self.east.in_hub(&format!(
-            "ip route replace default dev delay{} table {}",
-            self.east.number(),
-            self.table()
-        ));
-    }
-
-    fn table(&self) -> u32 {
-        100 + u32::from(self.east.number())
+        let table = self.east.delay_routing_table();
+        let script = format!("ip route replace default dev delay{} table {table}", self.east.number());
+        self.east.in_hub(&script);
     }
 
     /// Waits until one cluster has a primary and the other is a standby. Returns them in this order.
     pub async fn roles(&self) -> [&Cluster; 2] {
+        let has_primary = |topology: &Value| topology["primary"].is_string();
+        let is_standby = |topology: &Value| topology["link"]["standby"] == true;
+
         wait_for("one site is active, and the other its standby", LIMIT, async || {
-            let [east, west] = [&self.east, &self.west].map(|cluster| cluster.tree.get("topology"));
-            let (east, west) = (east.await?.unwrap_or_default(), west.await?.unwrap_or_default());
-            let leads = |one: &Value, other: &Value| one["primary"].is_string() && other["link"]["standby"] == true;
-            match (leads(&east, &west), leads(&west, &east)) {
-                (true, _) => Ok([&self.east, &self.west]),
-                (_, true) => Ok([&self.west, &self.east]),
-                _ => Err(format!("{east}\n{west}")),
+            let east = self.east.tree.get("topology").await?.unwrap_or_default();
+            let west = self.west.tree.get("topology").await?.unwrap_or_default();
+
+            if has_primary(&east) && is_standby(&west) {
+                return Ok([&self.east, &self.west]);
             }
+            if has_primary(&west) && is_standby(&east) {
+                return Ok([&self.west, &self.east]);
+            }
+            Err(format!("{east}\n{west}"))
         })
         .await
     }
 }
 
 impl Cluster {
+    /// Returns the cluster's number in its sandbox. With namespaces, that is the third byte of its addresses.
     pub(super) fn number(&self) -> u8 {
         self.hosts[0].address.octets()[2]
     }
 
+    /// Runs a shell script in the hub namespace, and returns its stdout. Panics if it fails.
     pub(super) fn in_hub(&self, script: &str) -> String {
-        within(
-            self.sandbox
-                .network()
-                .hub()
-                .expect("this needs namespaces: run as root"),
-            &["sh", "-c", script],
-        )
+        let hub = self
+            .sandbox
+            .network()
+            .hub()
+            .expect("this needs namespaces: run as root");
+        within(hub, &["sh", "-c", script])
     }
 }
 
-/// A writer and a probe for each site. A writer rests while its cluster has no primary.
+/// A writer and a probe for each site. A writer is idle while its cluster has no primary.
 pub struct SiteWriters {
     writers: [Writer; 2],
     probes: [ReadOnlyProbe; 2],
@@ -177,12 +178,19 @@ impl SiteWriters {
         ]
     }
 
-    /// Returns all writes and samples.
+    /// Stops the writers and the probes, and returns the writes and samples of both sites.
     pub async fn stop(self) -> (Written, Probed) {
-        let ([east, west], [one, other]) = (self.writers, self.probes);
-        let (mut written, west, mut probed, other) = tokio::join!(east.stop(), west.stop(), one.stop(), other.stop());
-        written.writes.extend(west.writes);
-        probed.samples.extend(other.samples);
+        let [east_writer, west_writer] = self.writers;
+        let [east_probe, west_probe] = self.probes;
+        let (mut written, west_written, mut probed, west_probed) = tokio::join!(
+            east_writer.stop(),
+            west_writer.stop(),
+            east_probe.stop(),
+            west_probe.stop()
+        );
+
+        written.writes.extend(west_written.writes);
+        probed.samples.extend(west_probed.samples);
         (written, probed)
     }
 }

@@ -1,6 +1,6 @@
 //! Summary statistics.
 
-/// Returns the nearest-rank percentile for a `share` between 0 and 1.
+/// Sorts `values`, and returns the nearest-rank percentile for a `share` between 0 and 1. Returns NaN without values.
 pub fn percentile(values: &mut [f64], share: f64) -> f64 {
     values.sort_by(f64::total_cmp);
     #[allow(

@@ -90,11 +90,15 @@ impl Cluster {
 
     /// Like [`Self::subcommand`], with `input` in a pipe on stdin. It must fit the pipe's buffer.
     pub async fn subcommand_with_input(&self, host: &str, args: &[&str], input: Option<&[u8]>) -> CommandOutput {
-        let stdin = input.map_or_else(Stdio::null, |input| {
-            let (reader, mut writer) = std::io::pipe().expect("a pipe can be created");
-            writer.write_all(input).expect("the pipe is open");
-            reader.into()
-        });
+        let stdin = match input {
+            Some(input) => {
+                let (reader, mut writer) = std::io::pipe().expect("a pipe can be created");
+                writer.write_all(input).expect("the pipe is open");
+                Stdio::from(reader)
+            }
+            None => Stdio::null(),
+        };
+
         self.output_of(host, &self.subcommand_line(host, args), stdin, LIMIT)
             .await
     }
@@ -102,24 +106,25 @@ impl Cluster {
     /// Like [`Self::subcommand`], as the last arguments of the command `wrapper`.
     pub async fn wrapped_subcommand(&self, wrapper: &[&str], host: &str, args: &[&str]) -> CommandOutput {
         let mut line = self.subcommand_line(host, args);
-        let at = line
+        let binary_index = line
             .iter()
             .position(|word| self.options.binary.as_os_str() == word.as_str())
             .expect("the line names the binary");
-        line.splice(at..at, wrapper.iter().map(ToString::to_string));
+        line.splice(binary_index..binary_index, wrapper.iter().map(ToString::to_string));
         self.output_of(host, &line, Stdio::null(), LIMIT).await
     }
 
+    /// Runs a command line with the environment of `host`. Panics if it cannot start or takes longer than `limit`.
     async fn output_of(&self, host: &str, line: &[String], stdin: Stdio, limit: Duration) -> CommandOutput {
-        let mut command = tokio::process::Command::new(&line[0]);
         // `restore` runs the `mysql` client.
         let clients = crate::repository().join("target/servers/bin");
-        command.env(
-            "PATH",
-            format!("{}:{}", std::env::var("PATH").unwrap_or_default(), clients.display()),
-        );
+        let search_path = format!("{}:{}", std::env::var("PATH").unwrap_or_default(), clients.display());
+
+        let mut command = tokio::process::Command::new(&line[0]);
+        command.env("PATH", search_path);
         command.envs(self.host(host).environment.iter().cloned());
         command.args(&line[1..]).stdin(stdin).kill_on_drop(true);
+
         let output = tokio::time::timeout(limit, command.output()).await;
         let output = output
             .unwrap_or_else(|_| panic!("`{}` did not exit within {limit:?}", line.join(" ")))

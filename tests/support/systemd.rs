@@ -40,8 +40,9 @@ impl Systemd {
 
     /// Panics unless this machine can run a nested systemd.
     pub fn require() {
-        let able = rustix::process::geteuid().is_root() && Path::new(SYSTEMD).exists() && groups().is_some();
-        assert!(able, "this test needs root, {SYSTEMD} and cgroup v2");
+        let is_supported =
+            rustix::process::geteuid().is_root() && Path::new(SYSTEMD).exists() && cgroup_root().is_some();
+        assert!(is_supported, "this test needs root, {SYSTEMD} and cgroup v2");
     }
 
     /// Starts systemd on `host`, without starting mysqld. Writes a `systemctl` wrapper for it to `folder`.
@@ -52,23 +53,17 @@ impl Systemd {
             .and_then(Path::file_name)
             .expect("the sandbox has a directory")
             .display();
-        let group = groups()
+        let group = cgroup_root()
             .expect("cgroup v2 is available")
             .join(format!("mysql-ha-live-{sandbox}"));
         for path in [folder, &group] {
             std::fs::create_dir_all(path).unwrap_or_else(|error| panic!("cannot create {}: {error}", path.display()));
         }
+
         write(folder, "boot", BOOT);
         write(folder, "idle.target", "[Unit]\nDefaultDependencies=no\n");
-        let (program, arguments) = &host.launches[Kind::Mysqld as usize];
-        let log = host.log(Kind::Mysqld);
-        let unit = format!(
-            "[Unit]\nDefaultDependencies=no\n[Service]\nExecStart={} {}\nStandardOutput=append:{log}\nStandardError=append:{log}\n",
-            program.display(),
-            arguments.join(" "),
-            log = log.display()
-        );
-        write(folder, Self::UNIT, &unit);
+        write(folder, Self::UNIT, &mysqld_unit(host));
+
         let args = [&folder.join("boot"), Path::new("outside"), &group, folder].map(|arg| arg.display().to_string());
         let namespace = host.namespace.as_ref().map(super::network::Namespace::pid);
         let process = Process::start(
@@ -84,36 +79,50 @@ impl Systemd {
             group,
             folder: folder.to_owned(),
         };
+
         wait_for("systemd answers", Duration::from_secs(30), async || {
-            let children = format!("/proc/{0}/task/{0}/children", systemd.process.pid());
-            let pid = std::fs::read_to_string(&children).map_err(|error| format!("{children}: {error}"))?;
-            let ask = format!(
-                "#!/bin/sh\nexec nsenter --target {} --mount --pid /bin/systemctl \"$@\"\n",
-                pid.trim()
-            );
-            write(&systemd.folder, "systemctl", &ask);
-            let program = systemd.folder.join("systemctl");
-            let answer = std::process::Command::new(program)
-                .args(["is-active", "idle.target"])
-                .output();
-            let answer = answer.map_err(|error| error.to_string())?;
-            if answer.stdout.starts_with(b"active") {
-                Ok(())
-            } else {
-                Err(format!("{answer:?}"))
-            }
+            systemd.write_systemctl_wrapper()?;
+            systemd.check_booted()
         })
         .await;
         systemd
+    }
+
+    /// Writes a `systemctl` script that enters systemd's namespaces. It works only if systemd has already been forked.
+    fn write_systemctl_wrapper(&self) -> Result<(), String> {
+        let children = format!("/proc/{0}/task/{0}/children", self.process.pid());
+        let pid = std::fs::read_to_string(&children).map_err(|error| format!("{children}: {error}"))?;
+
+        let script = format!(
+            "#!/bin/sh\nexec nsenter --target {} --mount --pid /bin/systemctl \"$@\"\n",
+            pid.trim()
+        );
+        write(&self.folder, "systemctl", &script);
+        Ok(())
+    }
+
+    /// Fails unless systemd has reached its boot target.
+    fn check_booted(&self) -> Result<(), String> {
+        let answer = std::process::Command::new(self.folder.join("systemctl"))
+            .args(["is-active", "idle.target"])
+            .output()
+            .map_err(|error| error.to_string())?;
+
+        if !answer.stdout.starts_with(b"active") {
+            return Err(format!("{answer:?}"));
+        }
+        Ok(())
     }
 
     /// Installs a packaged drop-in for mysqld's unit, adjusting only the binary and configuration paths.
     pub fn install(&self, host: &Host, drop_in: &str) {
         let shipped =
             std::fs::read_to_string(repository().join("packaging").join(drop_in)).expect("the packaged drop-in exists");
-        let (program, file) = (binary().display().to_string(), host.config().display().to_string());
+        let program = binary().display().to_string();
+        let file = host.config().display().to_string();
         let text = shipped.replace("/usr/bin/mysql-ha-agent pre", &format!("{program} --config {file} pre"));
         assert_ne!(text, shipped, "{drop_in} runs no subcommand");
+
         let folder = self.folder.join(format!("{}.d", Self::UNIT));
         std::fs::create_dir_all(&folder).expect("the drop-in directory can be created");
         write(&folder, drop_in, &text);
@@ -135,6 +144,7 @@ impl Systemd {
 impl Drop for Systemd {
     fn drop(&mut self) {
         self.process.kill();
+
         // The kernel kills the namespace's other processes shortly after PID 1.
         let since = Instant::now();
         while self.group.exists() && since.elapsed() < Duration::from_secs(10) {
@@ -147,13 +157,28 @@ impl Drop for Systemd {
     }
 }
 
-/// Returns the cgroup v2 mount point.
-fn groups() -> Option<PathBuf> {
+/// Returns a service unit that runs the host's mysqld.
+fn mysqld_unit(host: &Host) -> String {
+    let launch = &host.launches[Kind::Mysqld as usize];
+    format!(
+        "[Unit]\nDefaultDependencies=no\n[Service]\nExecStart={} {}\n\
+         StandardOutput=append:{log}\nStandardError=append:{log}\n",
+        launch.program.display(),
+        launch.arguments.join(" "),
+        log = host.log(Kind::Mysqld).display()
+    )
+}
+
+/// Returns the cgroup v2 mount point, or `None` if there is none.
+fn cgroup_root() -> Option<PathBuf> {
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
-    let mut mounts = mounts.lines().map(|line| line.split(' ').collect::<Vec<_>>());
-    mounts
-        .find(|args| args.get(2) == Some(&"cgroup2"))
-        .map(|args| PathBuf::from(args[1]))
+    for line in mounts.lines() {
+        let fields: Vec<&str> = line.split(' ').collect();
+        if let [_device, mount_point, "cgroup2", ..] = fields[..] {
+            return Some(PathBuf::from(mount_point));
+        }
+    }
+    None
 }
 
 /// Writes an executable file.

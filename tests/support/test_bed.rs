@@ -17,7 +17,10 @@ pub const LIMIT: Duration = Duration::from_secs(60);
 /// Returns how long to sustain a condition that the cluster must tolerate. `usual` must exceed every relevant timeout.
 /// `LASTING` overrides it in seconds; `tests/run --soak` uses 60.
 pub fn lasting(usual: Duration) -> Duration {
-    std::env::var("LASTING").map_or(usual, |seconds| Duration::from_secs(seconds.parse().expect("a number")))
+    match std::env::var("LASTING") {
+        Ok(seconds) => Duration::from_secs(seconds.parse().expect("a number")),
+        Err(_) => usual,
+    }
 }
 
 /// Returns the options of most tests: `lossless` mode, with semi-sync left to the agents.
@@ -34,8 +37,10 @@ pub struct TestBed {
     pub cluster: Cluster,
     pub writer: Writer,
     pub probe: ReadOnlyProbe,
-    forgiven: Vec<(String, Span)>,
-    others: Vec<Written>,
+    /// The hosts and times that the single-writer check ignores.
+    exemptions: Vec<(String, Span)>,
+    /// The writes of other clients, which must not be lost either.
+    other_writes: Vec<Written>,
 }
 
 impl TestBed {
@@ -47,14 +52,11 @@ impl TestBed {
     /// Like `start`, for a running cluster without agents.
     pub async fn of(cluster: Cluster) -> Self {
         // This is enough to detect lost writes. Tests of commits in flight bring their own load.
-        Self::with(
-            cluster,
-            WriterOptions {
-                rate: Some(50),
-                ..WriterOptions::default()
-            },
-        )
-        .await
+        let client = WriterOptions {
+            rate: Some(50),
+            ..WriterOptions::default()
+        };
+        Self::with(cluster, client).await
     }
 
     /// Like `of`, with the given writer options.
@@ -73,8 +75,8 @@ impl TestBed {
             cluster,
             writer,
             probe,
-            forgiven: Vec::new(),
-            others: Vec::new(),
+            exemptions: Vec::new(),
+            other_writes: Vec::new(),
         }
     }
 
@@ -98,12 +100,12 @@ impl TestBed {
 
     /// Exempts `host` from the single-writer check during `span`. A resumed host has one second to fence itself.
     pub fn exempt_from_writer_check(&mut self, host: &str, span: Span) {
-        self.forgiven.push((host.to_owned(), span));
+        self.exemptions.push((host.to_owned(), span));
     }
 
     /// Includes another client's writes in the final check.
     pub fn remember(&mut self, written: Written) {
-        self.others.push(written);
+        self.other_writes.push(written);
     }
 
     /// Stops the client and the probe. Asserts that there was never a second writer and no acknowledged write was lost.
@@ -115,13 +117,14 @@ impl TestBed {
             "the client's longest gap: {:.0} ms",
             written.longest_gap().length().as_secs_f64() * 1000.0
         );
-        let probed = self.probe.stop().await;
-        let probed = self
-            .forgiven
-            .iter()
-            .fold(probed, |probed, (host, span)| probed.without(host, *span));
+
+        let mut probed = self.probe.stop().await;
+        for (host, span) in &self.exemptions {
+            probed = probed.without(host, *span);
+        }
         probed.assert_one_writer();
-        for written in self.others.iter().chain([&written]) {
+
+        for written in self.other_writes.iter().chain([&written]) {
             assert_nothing_lost(&self.cluster, written).await;
         }
         (self.cluster, written)
@@ -136,84 +139,97 @@ pub async fn two_leases_pass() {
 /// Waits until `primary` is published, all replicas have seen a heartbeat, the sync set is complete, and read-only is
 /// persisted everywhere.
 pub async fn at_rest(cluster: &Cluster, primary: &str) {
-    wait_until_settled(
-        &format!("{primary} is the primary and all others replicate from it"),
-        LIMIT,
-        async || {
-            let topology = cluster.tree.get("topology").await?.ok_or("there is no topology")?;
-            if topology["primary"] != primary || topology["durability"]["degraded"] != false {
-                return Err(topology.to_string());
-            }
-            let sync = in_sync_set(cluster, primary, &topology).await?;
-            if topology["durability"]["mode"] == "lossless" && topology["durability"]["sync"] != serde_json::json!(sync)
-            {
-                return Err(format!("expected {sync:?} to acknowledge: {topology}"));
-            }
-            for host in &cluster.hosts {
-                let expected = if host.name == primary { "READ_WRITE" } else { "READ" };
-                let state = &topology["members"][&host.name]["state"];
-                if state != expected {
-                    return Err(format!("{} is {state}", host.name));
-                }
-                let agent = cluster
-                    .tree
-                    .get(&format!("agents/{}", host.name))
-                    .await?
-                    .ok_or("an agent is missing")?;
-                if host.is_running(Kind::Guard) && agent["guard"] != true {
-                    return Err(format!("the agent of {} has not seen its guard yet", host.name));
-                }
-                let server = &agent["server"];
-                if host.name != primary
-                    && !(server["lag_ms"].is_u64() && server["source"]["io_running"] == Value::Bool(true))
-                {
-                    return Err(format!("{} has seen no heartbeat yet: {agent}", host.name));
-                }
-                if sync.contains(&host.name) && topology["durability"]["mode"] == "lossless" {
-                    acknowledges(host).await?;
-                }
-            }
-            persisted(cluster).await
-        },
-    )
-    .await;
+    let what = format!("{primary} is the primary and all others replicate from it");
+    wait_until_settled(&what, LIMIT, async || check_at_rest(cluster, primary).await).await;
+}
+
+/// Checks the conditions of [`at_rest`] once. The error describes the first one that does not hold.
+async fn check_at_rest(cluster: &Cluster, primary: &str) -> Result<(), String> {
+    let topology = cluster.tree.get("topology").await?.ok_or("there is no topology")?;
+    let durability = &topology["durability"];
+    if topology["primary"] != primary || durability["degraded"] != false {
+        return Err(topology.to_string());
+    }
+
+    let is_lossless = durability["mode"] == "lossless";
+    let sync_set = in_sync_set(cluster, primary, &topology).await?;
+    if is_lossless && durability["sync"] != serde_json::json!(sync_set) {
+        return Err(format!("expected {sync_set:?} to acknowledge: {topology}"));
+    }
+
+    for host in &cluster.hosts {
+        check_member(cluster, host, primary, &topology).await?;
+        if is_lossless && sync_set.contains(&host.name) {
+            check_acknowledging(host).await?;
+        }
+    }
+
+    check_read_only_persisted(cluster).await
+}
+
+/// Fails unless `host` is published in its expected state, its agent has seen its guard if one runs, and, on a replica,
+/// the primary's heartbeats arrive.
+async fn check_member(cluster: &Cluster, host: &Host, primary: &str, topology: &Value) -> Result<(), String> {
+    let is_primary = host.name == primary;
+    let expected = if is_primary { "READ_WRITE" } else { "READ" };
+    let state = &topology["members"][&host.name]["state"];
+    if state != expected {
+        return Err(format!("{} is {state}", host.name));
+    }
+
+    let agent = agent_record(cluster, &host.name).await?;
+    if host.is_running(Kind::Guard) && agent["guard"] != true {
+        return Err(format!("the agent of {} has not seen its guard yet", host.name));
+    }
+
+    let server = &agent["server"];
+    let receives_heartbeats = server["lag_ms"].is_u64() && server["source"]["io_running"] == true;
+    if !is_primary && !receives_heartbeats {
+        return Err(format!("{} has seen no heartbeat yet: {agent}", host.name));
+    }
+    Ok(())
+}
+
+/// Returns the record that an agent publishes. Fails if it has none.
+async fn agent_record(cluster: &Cluster, name: &str) -> Result<Value, String> {
+    let record = cluster.tree.get(&format!("agents/{name}")).await?;
+    record.ok_or_else(|| "an agent is missing".to_owned())
 }
 
 /// Waits until ZooKeeper shows `replicas` as voting sync set members, and the primary has reported an acknowledged
 /// heartbeat since. `status` and `check` read these records, which lag behind the servers.
 pub async fn steady_state_published(cluster: &Cluster, primary: &str, replicas: &[&str]) {
-    wait_until_settled(
-        &format!("{replicas:?} are published as voting sync set members"),
-        LIMIT,
-        async || {
-            let topology = cluster.tree.get("topology").await?.ok_or("there is no topology")?;
-            let durability = serde_json::from_value::<Topology>(topology)
-                .map_err(|error| error.to_string())?
-                .durability;
-            for name in replicas {
-                let agent = cluster
-                    .tree
-                    .get(&format!("agents/{name}"))
-                    .await?
-                    .ok_or("an agent is missing")?;
-                let server = &agent["server"];
-                let votes = durability.sync.iter().any(|member| member == name)
-                    && durability.retains_all(name, server["incarnation"].as_str().unwrap_or_default());
-                if !(votes && agent["reason"] == "following" && server["acknowledging"] == true) {
-                    return Err(format!("{durability:?}\n{agent}"));
-                }
-            }
-            if durability.degraded {
-                Err(format!("{durability:?}"))
-            } else {
-                Ok(())
-            }
-        },
-    )
-    .await;
+    let what = format!("{replicas:?} are published as voting sync set members");
+    wait_until_settled(&what, LIMIT, async || check_voting(cluster, replicas).await).await;
+
     next_heartbeat(cluster.host(primary)).await;
     // The first renewal may carry an observation from before that heartbeat.
     renewed(cluster, 2).await;
+}
+
+/// Fails unless all `replicas` are published as voting, acknowledging members of a sync set that is not degraded.
+async fn check_voting(cluster: &Cluster, replicas: &[&str]) -> Result<(), String> {
+    let topology = cluster.tree.get("topology").await?.ok_or("there is no topology")?;
+    let topology: Topology = serde_json::from_value(topology).map_err(|error| error.to_string())?;
+    let durability = topology.durability;
+
+    for name in replicas {
+        let agent = agent_record(cluster, name).await?;
+        let server = &agent["server"];
+        let incarnation = server["incarnation"].as_str().unwrap_or_default();
+
+        let is_in_sync_set = durability.sync.iter().any(|member| member == name);
+        let votes = is_in_sync_set && durability.retains_all(name, incarnation);
+        let acknowledges = agent["reason"] == "following" && server["acknowledging"] == true;
+        if !votes || !acknowledges {
+            return Err(format!("{durability:?}\n{agent}"));
+        }
+    }
+
+    if durability.degraded {
+        return Err(format!("{durability:?}"));
+    }
+    Ok(())
 }
 
 /// Returns the expected sync set in recorded order. It excludes non-sync replicas, and the primary's zone if enough
@@ -221,31 +237,36 @@ pub async fn steady_state_published(cluster: &Cluster, primary: &str, replicas: 
 pub async fn in_sync_set(cluster: &Cluster, primary: &str, topology: &Value) -> Result<Vec<String>, String> {
     let agents = cluster.tree.children("agents").await?;
     let zone = |name: &str| agents.get(name).map_or(Value::Null, |agent| agent["zone"].clone());
-    let is_sync = |name: &str| agents.get(name).is_none_or(|agent| agent["non_sync"] != true);
-    let replicas: Vec<String> = cluster
-        .hosts
-        .iter()
-        .map(|host| host.name.clone())
-        .filter(|name| name != primary && is_sync(name))
-        .collect();
-    let elsewhere: Vec<String> = replicas
-        .iter()
-        .filter(|name| zone(name) != zone(primary))
-        .cloned()
-        .collect();
-    let k = topology["durability"]["sync_replicas"].as_u64().unwrap_or(1);
-    let mut expected = if elsewhere.len() as u64 >= k {
-        elsewhere
+
+    let mut replicas = Vec::new();
+    let mut in_other_zones = Vec::new();
+    for host in &cluster.hosts {
+        let is_non_sync = agents.get(&host.name).is_some_and(|agent| agent["non_sync"] == true);
+        if host.name == primary || is_non_sync {
+            continue;
+        }
+
+        replicas.push(host.name.clone());
+        if zone(&host.name) != zone(primary) {
+            in_other_zones.push(host.name.clone());
+        }
+    }
+
+    let ack_count = topology["durability"]["sync_replicas"].as_u64().unwrap_or(1);
+    let mut expected = if in_other_zones.len() as u64 >= ack_count {
+        in_other_zones
     } else {
         replicas
     };
+
     // The record lists members in the order they joined.
     let recorded = topology["durability"]["sync"].as_array().cloned().unwrap_or_default();
     expected.sort_by_key(|name| recorded.iter().position(|member| member == name));
     Ok(expected)
 }
 
-async fn acknowledges(host: &Host) -> Result<(), String> {
+/// Fails unless the replica is connected to its source with semi-sync.
+async fn check_acknowledging(host: &Host) -> Result<(), String> {
     // The status is ON as soon as the IO thread starts, before it has connected.
     const STATUS: &str = "SELECT VARIABLE_VALUE FROM performance_schema.global_status \
         WHERE VARIABLE_NAME = 'Rpl_semi_sync_replica_status' \
@@ -256,7 +277,8 @@ async fn acknowledges(host: &Host) -> Result<(), String> {
     }
 }
 
-async fn persisted(cluster: &Cluster) -> Result<(), String> {
+/// Fails unless every server has persisted both `super_read_only` and `skip_replica_start`.
+async fn check_read_only_persisted(cluster: &Cluster) -> Result<(), String> {
     const COUNT: &str = "SELECT COUNT(*) FROM performance_schema.persisted_variables \
                          WHERE VARIABLE_NAME IN ('super_read_only', 'skip_replica_start')";
     for host in &cluster.hosts {
@@ -275,7 +297,7 @@ pub async fn epoch(cluster: &Cluster) -> u64 {
 }
 
 /// Returns the lease's sequence number.
-async fn sequence(cluster: &Cluster) -> Result<u64, String> {
+async fn lease_sequence(cluster: &Cluster) -> Result<u64, String> {
     let lease = cluster.tree.get("lease").await?.ok_or("there is no lease")?;
     lease["sequence"]
         .as_u64()
@@ -284,12 +306,13 @@ async fn sequence(cluster: &Cluster) -> Result<u64, String> {
 
 /// Waits for `times` more lease renewals.
 pub async fn renewed(cluster: &Cluster, times: u64) {
-    let start = wait_for("the lease can be read", LIMIT, async || sequence(cluster).await).await;
+    let start = wait_for("the lease can be read", LIMIT, async || lease_sequence(cluster).await).await;
     wait_until_settled("the lease keeps being renewed", LIMIT, async || {
-        match sequence(cluster).await? {
-            now if now >= start + times => Ok(()),
-            now => Err(format!("at {now}, from {start}")),
+        let current = lease_sequence(cluster).await?;
+        if current < start + times {
+            return Err(format!("at {current}, from {start}"));
         }
+        Ok(())
     })
     .await;
 }
@@ -311,7 +334,7 @@ pub async fn says(cluster: &Cluster, host: &str, reason: &str) {
         &format!("{host} reports {reason}"),
         LIMIT,
         async || match published_state(cluster, host).await? {
-            (now, _) if now == reason => Ok(()),
+            (published, _) if published == reason => Ok(()),
             other => Err(format!("{other:?}")),
         },
     )

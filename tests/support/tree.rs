@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mysql_ha_agent::os::clock::now;
 use mysql_ha_agent::zookeeper::session::{self, Auth, Readers, SessionHandle};
-use mysql_ha_agent::zookeeper::viewer::watch_cluster;
+use mysql_ha_agent::zookeeper::viewer::{Viewer, watch_cluster};
 use serde_json::Value;
 use tokio::sync::{Mutex, watch};
 use zookeeper_client::{Client, Error};
@@ -13,10 +13,10 @@ use zookeeper_client::{Client, Error};
 use super::checks::wait_for;
 
 /// The timeout for one call. The client would otherwise wait indefinitely for a connection.
-const CALL: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long to retry a write while a ZooKeeper member is stalled.
-const ANSWERS: Duration = Duration::from_secs(30);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Reads the tree through the test's own session, which is recreated if lost.
 pub struct Tree {
@@ -45,9 +45,9 @@ impl Tree {
     pub async fn get(&self, node: &str) -> Result<Option<Value>, String> {
         let client = self.client().await?;
         let path = format!("{}/{node}", self.base);
-        match limited(client.get_data(&path)).await {
+        match with_timeout(client.get_data(&path)).await {
             Ok((data, _)) => Ok(Some(parse(&path, &data))),
-            Err(CallError::Answer(Error::NoNode)) => Ok(None),
+            Err(CallError::Failed(Error::NoNode)) => Ok(None),
             Err(error) => Err(format!("cannot read {path}: {error}")),
         }
     }
@@ -55,11 +55,11 @@ impl Tree {
     /// Returns whether the node's ACL denies reading it. Waits for an answer, because silence proves nothing.
     pub async fn is_denied(&self, node: &str) -> bool {
         let path = format!("{}/{node}", self.base);
-        wait_for(&format!("a read of {path} is answered"), ANSWERS, async || {
+        wait_for(&format!("a read of {path} is answered"), RETRY_TIMEOUT, async || {
             let client = self.client().await?;
-            match limited(client.get_data(&path)).await {
+            match with_timeout(client.get_data(&path)).await {
                 Ok(_) => Ok(false),
-                Err(CallError::Answer(Error::NoAuth)) => Ok(true),
+                Err(CallError::Failed(Error::NoAuth)) => Ok(true),
                 Err(error) => Err(error.to_string()),
             }
         })
@@ -70,10 +70,10 @@ impl Tree {
     pub async fn delete(&self, node: &str) {
         let path = format!("{}/{node}", self.base);
         // A stalled member can lose the reply. `NoNode` on a retry means success.
-        wait_for(&format!("{path} is deleted"), ANSWERS, async || {
+        wait_for(&format!("{path} is deleted"), RETRY_TIMEOUT, async || {
             let client = self.client().await?;
-            match limited(client.delete(&path, None)).await {
-                Ok(()) | Err(CallError::Answer(Error::NoNode)) => Ok(()),
+            match with_timeout(client.delete(&path, None)).await {
+                Ok(()) | Err(CallError::Failed(Error::NoNode)) => Ok(()),
                 Err(error) => Err(error.to_string()),
             }
         })
@@ -82,31 +82,21 @@ impl Tree {
 
     /// Deletes all of the cluster's nodes. No agent may be running.
     pub(super) async fn clear(&self) {
-        self.delete_below(&self.base).await;
+        self.delete_subtree(&self.base).await;
     }
 
     /// Deletes a directory with its content.
     pub async fn delete_all(&self, directory: &str) {
-        self.delete_below(&format!("{}/{directory}", self.base)).await;
+        self.delete_subtree(&format!("{}/{directory}", self.base)).await;
     }
 
-    async fn delete_below(&self, root: &str) {
-        wait_for(&format!("{root} is deleted"), ANSWERS, async || {
+    /// Deletes the node at the absolute path `root` with all its descendants, and retries after a failure.
+    async fn delete_subtree(&self, root: &str) {
+        wait_for(&format!("{root} is deleted"), RETRY_TIMEOUT, async || {
             let client = self.client().await?;
-            let mut paths = vec![root.to_owned()];
-            while let Some(path) = paths.last().cloned() {
-                match limited(client.list_children(&path)).await {
-                    Ok(names) if names.is_empty() => {
-                        limited(client.delete(&path, None))
-                            .await
-                            .map_err(|error| error.to_string())?;
-                    }
-                    Ok(names) => paths.extend(names.iter().map(|name| format!("{path}/{name}"))),
-                    Err(CallError::Answer(Error::NoNode)) => drop(paths.pop()),
-                    Err(error) => return Err(error.to_string()),
-                }
-            }
-            Ok(())
+            delete_recursively(&client, root)
+                .await
+                .map_err(|error| error.to_string())
         })
         .await;
     }
@@ -115,9 +105,9 @@ impl Tree {
     pub async fn put(&self, node: &str, content: &str) {
         let path = format!("{}/{node}", self.base);
         // A stalled member can lose the reply. Repeating the write is harmless.
-        wait_for(&format!("{path} is written"), ANSWERS, async || {
+        wait_for(&format!("{path} is written"), RETRY_TIMEOUT, async || {
             let client = self.client().await?;
-            limited(client.set_data(&path, content.as_bytes(), None))
+            with_timeout(client.set_data(&path, content.as_bytes(), None))
                 .await
                 .map(drop)
                 .map_err(|error| error.to_string())
@@ -129,39 +119,44 @@ impl Tree {
     pub async fn children(&self, node: &str) -> Result<BTreeMap<String, Value>, String> {
         let client = self.client().await?;
         let path = format!("{}/{node}", self.base);
-        let names = match limited(client.list_children(&path)).await {
+        let names = match with_timeout(client.list_children(&path)).await {
             Ok(names) => names,
-            Err(CallError::Answer(Error::NoNode)) => return Ok(BTreeMap::new()),
+            Err(CallError::Failed(Error::NoNode)) => return Ok(BTreeMap::new()),
             Err(error) => return Err(format!("cannot list {path}: {error}")),
         };
-        let mut all = BTreeMap::new();
+
+        let mut children = BTreeMap::new();
         for name in names {
             // Skip a child that was deleted after the listing.
             if let Some(value) = self.get(&format!("{node}/{name}")).await? {
-                all.insert(name, value);
+                children.insert(name, value);
             }
         }
-        Ok(all)
+        Ok(children)
     }
 
     /// Dumps the path and content of every node, including ZooKeeper's own.
     pub async fn everything(&self) -> Result<String, String> {
         let client = self.client().await?;
-        let (mut text, mut nodes) = (String::new(), vec![String::from("/")]);
-        while let Some(node) = nodes.pop() {
-            let read = async { Ok::<_, Error>((client.list_children(&node).await?, client.get_data(&node).await?.0)) };
-            let (names, data) = match limited(read).await {
+        let mut text = String::new();
+        let mut unvisited = vec![String::from("/")];
+
+        while let Some(node) = unvisited.pop() {
+            let read = async {
+                let names = client.list_children(&node).await?;
+                let (data, _) = client.get_data(&node).await?;
+                Ok((names, data))
+            };
+            let (names, data) = match with_timeout(read).await {
                 Ok(read) => read,
                 // Deleted after its parent was listed.
-                Err(CallError::Answer(Error::NoNode)) => continue,
+                Err(CallError::Failed(Error::NoNode)) => continue,
                 Err(error) => return Err(format!("cannot read {node}: {error}")),
             };
+
             text.push_str(&format!("{node} {}\n", String::from_utf8_lossy(&data)));
-            nodes.extend(
-                names
-                    .iter()
-                    .map(|name| format!("{}/{name}", node.trim_end_matches('/'))),
-            );
+            let parent = node.trim_end_matches('/');
+            unvisited.extend(names.iter().map(|name| format!("{parent}/{name}")));
         }
         Ok(text)
     }
@@ -170,54 +165,44 @@ impl Tree {
     /// `zookeeper_client` session can take seconds to reconnect after ZooKeeper loses its leader.
     pub fn follow_topology(&self) -> watch::Receiver<Option<Value>> {
         let (root, cluster) = self.base.rsplit_once('/').expect("the cluster path has a parent");
-        let options = session::Options {
+        let session_handle = SessionHandle::open(self.session_options(), now);
+        let tree = mysql_ha_agent::zookeeper::tree::Tree::new(root, cluster);
+        let viewer = watch_cluster(&session_handle, tree, now);
+
+        let (sender, receiver) = watch::channel(None);
+        tokio::spawn(forward_topology(viewer, sender));
+        receiver
+    }
+
+    fn session_options(&self) -> session::Options {
+        let logins = match self.auth.clone() {
+            Some((user, password)) => vec![Auth {
+                user,
+                password,
+                readers: Readers::World,
+            }],
+            None => Vec::new(),
+        };
+
+        session::Options {
             hosts: self.members.split(',').map(str::to_owned).collect(),
             session_timeout: Duration::from_secs(10),
             op_timeout: Duration::from_millis(500),
-            logins: self
-                .auth
-                .iter()
-                .cloned()
-                .map(|(user, password)| Auth {
-                    user,
-                    password,
-                    readers: Readers::World,
-                })
-                .collect(),
+            logins,
             tls: None,
             keep_session: false,
-        };
-        let session_handle = SessionHandle::open(options, now);
-        let viewer = watch_cluster(
-            &session_handle,
-            mysql_ha_agent::zookeeper::tree::Tree::new(root, cluster),
-            now,
-        );
-        let (sender, receiver) = watch::channel(None);
-        tokio::spawn(async move {
-            let mut view = viewer.view();
-            loop {
-                tokio::select! {
-                    () = sender.closed() => return,
-                    changed = view.changed() => if changed.is_err() { return },
-                }
-                let topology = view
-                    .borrow_and_update()
-                    .topology
-                    .present()
-                    .map(|versioned| serde_json::to_value(&versioned.record).expect("JSON can be serialized"));
-                sender.send_if_modified(|now| std::mem::replace(now, topology.clone()) != topology);
-            }
-        });
-        receiver
+        }
     }
 
     /// Returns the client, opening a new session if necessary.
     pub async fn client(&self) -> Result<Client, String> {
         let mut slot = self.client.lock().await;
-        if let Some(client) = slot.as_ref().filter(|client| !client.state().is_terminated()) {
+        if let Some(client) = slot.as_ref()
+            && !client.state().is_terminated()
+        {
             return Ok(client.clone());
         }
+
         let mut connector = Client::connector()
             .with_session_timeout(Duration::from_secs(10))
             .with_connection_timeout(Duration::from_millis(500));
@@ -226,16 +211,54 @@ impl Tree {
                 connector = connector.with_auth("digest", format!("{user}:{password}").as_bytes());
             }
         }
-        let connected = tokio::time::timeout(CALL, connector.connect(&self.members)).await;
-        let client = connected
-            .map_err(|_| {
-                format!(
-                    "no ZooKeeper member of {} accepted a session within {CALL:?}",
-                    self.members
-                )
-            })?
-            .map_err(|error| format!("cannot connect to ZooKeeper at {}: {error}", self.members))?;
-        Ok(slot.insert(client).clone())
+
+        let members = &self.members;
+        match tokio::time::timeout(CALL_TIMEOUT, connector.connect(members)).await {
+            Ok(Ok(client)) => Ok(slot.insert(client).clone()),
+            Ok(Err(error)) => Err(format!("cannot connect to ZooKeeper at {members}: {error}")),
+            Err(_) => Err(format!(
+                "no ZooKeeper member of {members} accepted a session within {CALL_TIMEOUT:?}"
+            )),
+        }
+    }
+}
+
+/// Deletes `root` and its descendants, children first.
+async fn delete_recursively(client: &Client, root: &str) -> Result<(), CallError> {
+    // A path stays on the stack until ZooKeeper reports that its node is gone.
+    let mut stack = vec![root.to_owned()];
+    while let Some(path) = stack.last().cloned() {
+        match with_timeout(client.list_children(&path)).await {
+            Ok(children) if children.is_empty() => with_timeout(client.delete(&path, None)).await?,
+            Ok(children) => stack.extend(children.iter().map(|name| format!("{path}/{name}"))),
+            Err(CallError::Failed(Error::NoNode)) => {
+                stack.pop();
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+/// Sends each change of the viewer's `topology` as JSON, until all receivers are dropped or the viewer stops.
+async fn forward_topology(viewer: Viewer, sender: watch::Sender<Option<Value>>) {
+    let mut view = viewer.view();
+    loop {
+        tokio::select! {
+            () = sender.closed() => return,
+            changed = view.changed() => if changed.is_err() { return },
+        }
+
+        let topology = view
+            .borrow_and_update()
+            .topology
+            .present()
+            .map(|versioned| serde_json::to_value(&versioned.record).expect("JSON can be serialized"));
+        sender.send_if_modified(|current| {
+            let has_changed = *current != topology;
+            *current = topology;
+            has_changed
+        });
     }
 }
 
@@ -253,22 +276,22 @@ fn parse(path: &str, data: &[u8]) -> Value {
 }
 
 enum CallError {
-    Answer(Error),
-    Silence,
+    Failed(Error),
+    TimedOut,
 }
 
 impl std::fmt::Display for CallError {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Answer(error) => write!(out, "{error}"),
-            Self::Silence => write!(out, "no answer within {CALL:?}"),
+            Self::Failed(error) => write!(out, "{error}"),
+            Self::TimedOut => write!(out, "no answer within {CALL_TIMEOUT:?}"),
         }
     }
 }
 
-async fn limited<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, CallError> {
-    match tokio::time::timeout(CALL, call).await {
-        Ok(result) => result.map_err(CallError::Answer),
-        Err(_) => Err(CallError::Silence),
+async fn with_timeout<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, CallError> {
+    match tokio::time::timeout(CALL_TIMEOUT, call).await {
+        Ok(result) => result.map_err(CallError::Failed),
+        Err(_) => Err(CallError::TimedOut),
     }
 }

@@ -8,16 +8,21 @@ use super::host::Kind;
 use super::subcommands::CommandOutput;
 
 /// Longer than `prestart` keeps a server down while another takes over (`failover.catch_up_timeout`).
-const HELD: Duration = Duration::from_secs(90);
+const PRESTART_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// The exit code with which `prestart` asks to be run again.
+const EXIT_RETRY: i32 = 7;
 
 impl Cluster {
-    /// Repeats `prestart` while it asks for a retry (exit code 7), as the drop-in does.
+    /// Repeats `prestart` while it asks for a retry, as the drop-in does. Returns its last output.
     pub async fn may_start(&self, host: &str) -> CommandOutput {
-        wait_until_settled(&format!("mysqld of {host} may start"), HELD, async || {
-            match self.subcommand(host, &["--json", "prestart"]).await {
-                again if again.code == 7 => Err(again.stdout),
-                done => Ok(done),
+        let what = format!("mysqld of {host} may start");
+        wait_until_settled(&what, PRESTART_TIMEOUT, async || {
+            let output = self.subcommand(host, &["--json", "prestart"]).await;
+            if output.code == EXIT_RETRY {
+                return Err(output.stdout);
             }
+            Ok(output)
         })
         .await
     }
@@ -44,10 +49,12 @@ impl Cluster {
                 if !self.host(old).is_running(Kind::Mysqld) {
                     self.restart_mysqld(old).await;
                 }
+
                 let topology = self.tree.get("topology").await?.ok_or("there is no topology")?;
                 if topology["primary"] == primary && topology["members"][old]["state"] == "READ" {
                     return Ok(());
                 }
+
                 let agent = self
                     .tree
                     .get(&format!("agents/{old}"))

@@ -11,17 +11,21 @@ use rustix::fs::{CWD, FileType, Mode, OFlags, mknodat};
 pub struct Unread(#[allow(dead_code, reason = "only held open")] File);
 
 impl Unread {
+    /// Creates a FIFO at `path` and fills it.
     pub fn at(path: &Path) -> Self {
         mknodat(CWD, path, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).expect("the FIFO can be created");
-        let at_once = i32::try_from(OFlags::NONBLOCK.bits()).expect("a flag of open(2)");
+
+        let nonblocking = i32::try_from(OFlags::NONBLOCK.bits()).expect("a flag of open(2)");
         let mut pipe = File::options()
             .read(true)
             .write(true)
-            .custom_flags(at_once)
+            .custom_flags(nonblocking)
             .open(path)
             .expect("the FIFO can be opened");
-        for args in [&[b'.'; 4096][..], b"."] {
-            while pipe.write(args).is_ok() {}
+
+        // Write whole pages until none fits, then single bytes.
+        for filler in [&[b'.'; 4096][..], b"."] {
+            while pipe.write(filler).is_ok() {}
         }
         Self(pipe)
     }

@@ -2,12 +2,13 @@
 //! read-only, so the string is patched in the running process. This tests how the agents handle versions, not whether
 //! different versions replicate from each other.
 
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use super::host::{Host, Kind};
 
-/// Larger mappings are caches.
-const LARGEST: u64 = 16 << 20;
+/// The size of the largest memory region that is searched. Larger ones are caches.
+const MAX_REGION_BYTES: u64 = 16 << 20;
 
 impl Host {
     /// Whether the server is MySQL 8.0, which has no tagged GTIDs and uses older statement names.
@@ -17,20 +18,24 @@ impl Host {
 
     /// Deletes the binary logs and the GTID history.
     pub async fn reset_binary_logs(&self) {
-        self.execute(&[if self.is_mysql_8_0().await {
+        let statement = if self.is_mysql_8_0().await {
             "RESET MASTER"
         } else {
             "RESET BINARY LOGS AND GTIDS"
-        }])
-        .await;
+        };
+        self.execute(&[statement]).await;
     }
 
     /// Makes mysqld report the release `series` (such as `9.8`) until it exits.
     pub async fn fake_version(&self, series: &str) {
         let version: String = self.value("SELECT @@version").await;
-        let rest = version.get(series.len()..).filter(|rest| rest.starts_with('.'));
-        let rest = rest.unwrap_or_else(|| panic!("{series} differs in length from the series of {version}"));
-        let replacement = format!("{series}{rest}");
+        let patch_level = version.get(series.len()..).unwrap_or_default();
+        assert!(
+            patch_level.starts_with('.'),
+            "{series} differs in length from the series of {version}"
+        );
+        let replacement = format!("{series}{patch_level}");
+
         let pid = self.pid(Kind::Mysqld).expect("mysqld was started");
         replace_in_memory(pid, format!("{version}\0").as_bytes(), replacement.as_bytes());
         assert_eq!(self.value::<String>("SELECT @@version").await, replacement);
@@ -38,34 +43,48 @@ impl Host {
 }
 
 /// Overwrites the start of each occurrence of `text` in a process's writable memory.
-fn replace_in_memory(pid: u32, text: &[u8], by: &[u8]) {
+fn replace_in_memory(pid: u32, text: &[u8], replacement: &[u8]) {
     let memory = std::fs::File::options()
         .read(true)
         .write(true)
         .open(format!("/proc/{pid}/mem"));
     let memory = memory.expect("the child's memory can be opened");
-    let maps = std::fs::read_to_string(format!("/proc/{pid}/maps")).expect("the child's memory maps can be read");
-    for line in maps.lines() {
-        let mut args = line.split_whitespace();
-        let (from, to) = args
-            .next()
-            .and_then(|range| range.split_once('-'))
-            .expect("the line starts with an address range");
-        let [from, to] = [from, to].map(|end| u64::from_str_radix(end, 16).expect("the address is hexadecimal"));
-        if !args.next().is_some_and(|may| may.starts_with("rw")) || to - from > LARGEST {
+
+    for region in writable_regions(pid) {
+        let size = region.end - region.start;
+        if size > MAX_REGION_BYTES {
             continue;
         }
-        let mut bytes = vec![0; usize::try_from(to - from).expect("the size fits in usize")];
+
+        let mut bytes = vec![0; usize::try_from(size).expect("the size fits in usize")];
         // Skip a region that has been unmapped since.
-        let read = memory.read_at(&mut bytes, from).unwrap_or(0);
-        for (at, _) in bytes[..read]
-            .windows(text.len())
-            .enumerate()
-            .filter(|(_, window)| *window == text)
-        {
-            memory
-                .write_all_at(by, from + at as u64)
-                .expect("the memory can be written");
+        let bytes_read = memory.read_at(&mut bytes, region.start).unwrap_or(0);
+
+        for (offset, window) in bytes[..bytes_read].windows(text.len()).enumerate() {
+            if window == text {
+                memory
+                    .write_all_at(replacement, region.start + offset as u64)
+                    .expect("the memory can be written");
+            }
         }
     }
+}
+
+/// Returns the address ranges that a process can read and write.
+fn writable_regions(pid: u32) -> Vec<Range<u64>> {
+    let maps = std::fs::read_to_string(format!("/proc/{pid}/maps")).expect("the child's memory maps can be read");
+    let parse_address = |hex| u64::from_str_radix(hex, 16).expect("the address is hexadecimal");
+
+    let mut regions = Vec::new();
+    for line in maps.lines() {
+        let mut fields = line.split_whitespace();
+        let range = fields.next().unwrap_or_default();
+        let permissions = fields.next().unwrap_or_default();
+
+        let (start, end) = range.split_once('-').expect("the line starts with an address range");
+        if permissions.starts_with("rw") {
+            regions.push(parse_address(start)..parse_address(end));
+        }
+    }
+    regions
 }

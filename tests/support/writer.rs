@@ -4,7 +4,7 @@
 //! rows sequentially on the current primary. When the primary changes, the worker abandons a blocked write, but a late
 //! reply is still recorded.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,9 +14,11 @@ use serde_json::Value;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock, oneshot, watch};
 use tokio::task::JoinSet;
 
+use super::checks::wait_for;
 use super::cluster::Cluster;
 use super::network::MYSQL_PORT;
-use super::writer_connection::{Answer, Endpoint, Order, Pool, WriterConnection};
+use super::writer_connection::{Answer, Endpoint, Pool, WriteRequest, WriterConnection};
+use super::written::{Write, Written};
 
 /// Where the writer finds the primary.
 #[derive(Clone, Debug)]
@@ -60,30 +62,6 @@ impl Default for WriterOptions {
     }
 }
 
-/// The outcome of a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    /// The server returned OK.
-    Acknowledged(Instant),
-    /// The server was read-only or offline. The write was not committed.
-    Failed,
-    /// No reply, or an ambiguous error. The write may have been committed.
-    Unknown,
-}
-
-/// One write.
-#[derive(Clone, Debug)]
-pub struct Write {
-    /// The host it was sent to.
-    pub host: String,
-    /// When it was sent.
-    pub sent: Instant,
-    /// `Unknown` until a reply arrives.
-    pub outcome: Outcome,
-    /// Why it was not acknowledged. `None` while it is in flight.
-    pub error: Option<String>,
-}
-
 /// All writes by their ids.
 pub(super) type Log = Arc<Mutex<BTreeMap<u64, Write>>>;
 
@@ -99,6 +77,7 @@ static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 pub struct Writer {
     log: Log,
     started: Instant,
+    /// Each write in flight holds a read lock. Taking the write lock pauses the writer.
     gate: Arc<RwLock<()>>,
     stop: watch::Sender<bool>,
     workers: JoinSet<()>,
@@ -112,8 +91,8 @@ impl Writer {
     pub fn start(cluster: &Cluster, options: WriterOptions) -> Self {
         let topologies = match &options.follow {
             Follow::Topology => vec![cluster.tree.follow_topology()],
-            Follow::Fixed(host) => vec![fixed(host)],
-            Follow::All => cluster.hosts.iter().map(|host| fixed(&host.name)).collect(),
+            Follow::Fixed(host) => vec![fixed_topology(host)],
+            Follow::All => cluster.hosts.iter().map(|host| fixed_topology(&host.name)).collect(),
         };
         Self::spawn(&endpoints(cluster), &topologies, &options)
     }
@@ -131,11 +110,11 @@ impl Writer {
                 let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate);
                 while !*stopped.borrow() {
                     ticks.tick().await;
-                    let open = Arc::clone(&gate).read_owned().await;
-                    pool.send(Order {
+                    let permit = Arc::clone(&gate).read_owned().await;
+                    pool.send(WriteRequest {
                         id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
                         reply: oneshot::channel().0,
-                        open,
+                        permit,
                     });
                 }
             });
@@ -145,41 +124,37 @@ impl Writer {
 
     /// Starts writing to one server or proxy, without TLS. Ignores `options.follow`.
     pub fn at(address: SocketAddrV4, options: WriterOptions) -> Self {
-        let name = address.to_string();
-        Self::spawn(
-            &[Endpoint {
-                name: name.clone(),
-                address,
-                secure: false,
-            }],
-            &[fixed(&name)],
-            &options,
-        )
+        let endpoint = Endpoint {
+            name: address.to_string(),
+            address,
+            secure: false,
+        };
+        let topology = fixed_topology(&endpoint.name);
+        Self::spawn(&[endpoint], &[topology], &options)
     }
 
+    /// Starts `options.workers` workers for each of the `topologies`.
     fn spawn(endpoints: &[Endpoint], topologies: &[watch::Receiver<Option<Value>>], options: &WriterOptions) -> Self {
         NEXT_ID.fetch_max(options.first_id, Ordering::Relaxed);
         let log = Log::default();
         let gate = Arc::new(RwLock::new(()));
         let (stop, stopped) = watch::channel(false);
+        let period = options.rate.map(|rate| Duration::from_secs(1) * options.workers / rate);
+
         let mut workers = JoinSet::new();
-        for topology in topologies
-            .iter()
-            .flat_map(|topology| (0..options.workers).map(move |_| topology))
-        {
-            let lines = endpoints
-                .iter()
-                .filter(|endpoint| !matches!(options.follow, Follow::All) || is_primary(topology, &endpoint.name))
-                .map(|endpoint| (endpoint.name.clone(), WriterConnection::open(endpoint, &log, options)));
-            let worker = Worker {
-                lines: lines.collect(),
-                gate: Arc::clone(&gate),
-                topology: topology.clone(),
-                stopped: stopped.clone(),
-                period: options.rate.map(|rate| Duration::from_secs(1) * options.workers / rate),
-            };
-            workers.spawn(worker.work());
+        for topology in topologies {
+            for _ in 0..options.workers {
+                let worker = Worker {
+                    connections: open_connections(endpoints, topology, &log, options),
+                    gate: Arc::clone(&gate),
+                    topology: topology.clone(),
+                    stopped: stopped.clone(),
+                    period,
+                };
+                workers.spawn(worker.work());
+            }
         }
+
         Self {
             log,
             started: Instant::now(),
@@ -206,26 +181,24 @@ impl Writer {
 
     /// Waits until `count` more writes are acknowledged.
     pub async fn wait_for_acknowledged(&self, count: usize) {
-        let count_now = || {
-            entries(&self.log)
-                .values()
-                .filter(|write| matches!(write.outcome, Outcome::Acknowledged(_)))
-                .count()
-        };
-        let before = count_now();
-        super::checks::wait_for(
-            &format!("{count} more writes are acknowledged"),
-            Duration::from_secs(120),
-            async || {
-                let more = count_now() - before;
-                if more >= count {
-                    Ok(())
-                } else {
-                    Err(format!("only {more}"))
-                }
-            },
-        )
+        let before = self.acknowledged_count();
+
+        let what = format!("{count} more writes are acknowledged");
+        wait_for(&what, Duration::from_secs(120), async || {
+            let more = self.acknowledged_count() - before;
+            if more < count {
+                return Err(format!("only {more}"));
+            }
+            Ok(())
+        })
         .await;
+    }
+
+    fn acknowledged_count(&self) -> usize {
+        entries(&self.log)
+            .values()
+            .filter(|write| write.is_acknowledged())
+            .count()
     }
 
     /// Stops each worker after its current write, and returns all writes.
@@ -249,66 +222,91 @@ fn endpoints(cluster: &Cluster) -> Vec<Endpoint> {
 }
 
 /// Returns a topology whose primary never changes.
-fn fixed(host: &str) -> watch::Receiver<Option<Value>> {
+fn fixed_topology(host: &str) -> watch::Receiver<Option<Value>> {
     watch::channel(Some(serde_json::json!({ "primary": host }))).1
 }
 
-fn is_primary(topology: &watch::Receiver<Option<Value>>, host: &str) -> bool {
-    topology
-        .borrow()
-        .as_ref()
-        .is_some_and(|topology| topology["primary"] == host)
+/// Opens one worker's connections, by host name. With [`Follow::All`], the worker connects only to the host that its
+/// `topology` names. Otherwise it connects to every endpoint.
+fn open_connections(
+    endpoints: &[Endpoint],
+    topology: &watch::Receiver<Option<Value>>,
+    log: &Log,
+    options: &WriterOptions,
+) -> BTreeMap<String, WriterConnection> {
+    let serves_one_host = matches!(options.follow, Follow::All);
+    let primary = primary_of(&topology.borrow());
+
+    let mut connections = BTreeMap::new();
+    for endpoint in endpoints {
+        if serves_one_host && primary.as_ref() != Some(&endpoint.name) {
+            continue;
+        }
+        connections.insert(endpoint.name.clone(), WriterConnection::open(endpoint, log, options));
+    }
+    connections
+}
+
+/// Returns the primary's name, or `None` if there is no topology or no primary.
+fn primary_of(topology: &Option<Value>) -> Option<String> {
+    let topology = topology.as_ref()?;
+    topology["primary"].as_str().map(String::from)
 }
 
 struct Worker {
-    lines: BTreeMap<String, WriterConnection>,
+    connections: BTreeMap<String, WriterConnection>,
     gate: Arc<RwLock<()>>,
     topology: watch::Receiver<Option<Value>>,
     stopped: watch::Receiver<bool>,
-    /// The interval between writes.
+    /// The interval between writes, or `None` if the rate is unlimited.
     period: Option<Duration>,
 }
 
 impl Worker {
+    /// Writes at the configured rate until the writer is stopped.
     async fn work(mut self) {
         let mut ticks = tokio::time::interval(self.period.unwrap_or(Duration::from_nanos(1)));
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
         while !*self.stopped.borrow() {
             if self.period.is_some() {
                 ticks.tick().await;
             }
-            let open = Arc::clone(&self.gate).read_owned().await;
-            if !self.write(open).await {
+            let permit = Arc::clone(&self.gate).read_owned().await;
+            let may_continue = self.write(permit).await;
+            if !may_continue {
                 self.wait_for_change().await;
             }
         }
     }
 
     /// Sends one write to the current primary. Returns true if it succeeded or was abandoned for a new primary.
-    async fn write(&mut self, open: OwnedRwLockReadGuard<()>) -> bool {
-        let primary = self
-            .topology
-            .borrow_and_update()
-            .as_ref()
-            .and_then(|t| t["primary"].as_str().map(String::from));
-        let Some(line) = primary.as_ref().and_then(|primary| self.lines.get(primary)) else {
+    async fn write(&mut self, permit: OwnedRwLockReadGuard<()>) -> bool {
+        let Some(primary) = primary_of(&self.topology.borrow_and_update()) else {
             return false;
         };
+        let Some(connection) = self.connections.get(&primary) else {
+            return false;
+        };
+
         let (reply, mut answer) = oneshot::channel();
-        if !line.send(Order {
+        let request = WriteRequest {
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
             reply,
-            open,
-        }) {
-            return false; // Left behind with a hanging write; nothing changed since.
+            permit,
+        };
+        if !connection.send(request) {
+            // The connection is still blocked by a write that this worker abandoned.
+            return false;
         }
+
         loop {
             tokio::select! {
                 answer = &mut answer => return answer == Ok(Answer::Acknowledged),
                 Ok(()) = self.topology.changed() => {
                     // Keep waiting while there is no primary. Abandon the write only for a new one.
-                    let now = self.topology.borrow().as_ref().and_then(|t| t["primary"].as_str().map(String::from));
-                    if now.is_some() && now != primary {
+                    let current_primary = primary_of(&self.topology.borrow());
+                    if current_primary.is_some_and(|current| current != primary) {
                         return true;
                     }
                 }
@@ -323,127 +321,5 @@ impl Worker {
             Ok(()) = self.stopped.changed() => {}
             () = tokio::time::sleep(Duration::from_millis(5)) => {}
         }
-    }
-}
-
-/// All that a writer has written.
-#[derive(Clone, Debug)]
-pub struct Written {
-    /// Every write by its id.
-    pub writes: BTreeMap<u64, Write>,
-    started: Instant,
-    ended: Instant,
-}
-
-/// An interval in which no write was acknowledged.
-#[derive(Clone, Copy, Debug)]
-pub struct Gap {
-    /// The last acknowledgement before it.
-    pub from: Instant,
-    /// The first one after it.
-    pub to: Instant,
-}
-
-impl Gap {
-    /// Its length.
-    pub fn length(self) -> Duration {
-        self.to - self.from
-    }
-}
-
-impl Written {
-    /// Returns the ids of all acknowledged writes.
-    pub fn acknowledged_ids(&self) -> BTreeSet<u64> {
-        let acknowledged = self
-            .writes
-            .iter()
-            .filter(|(_, write)| matches!(write.outcome, Outcome::Acknowledged(_)));
-        acknowledged.map(|(id, _)| *id).collect()
-    }
-
-    /// How many writes this host's server has acknowledged.
-    pub fn acknowledged_by(&self, host: &str) -> usize {
-        let host_writes = self.writes.values().filter(|write| write.host == host);
-        host_writes
-            .filter(|write| matches!(write.outcome, Outcome::Acknowledged(_)))
-            .count()
-    }
-
-    /// How many were acknowledged later than `limit`.
-    pub fn acknowledged_after(&self, limit: Instant) -> usize {
-        let late = |write: &&Write| matches!(write.outcome, Outcome::Acknowledged(at) if at > limit);
-        self.writes.values().filter(late).count()
-    }
-
-    /// Returns the error of the first write that had one.
-    pub fn first_error(&self) -> Option<&str> {
-        self.writes.values().find_map(|write| write.error.as_deref())
-    }
-
-    /// Returns the numbers of acknowledged, failed and unknown writes.
-    pub fn counts(&self) -> (usize, usize, usize) {
-        let mut counts = (0, 0, 0);
-        for write in self.writes.values() {
-            match write.outcome {
-                Outcome::Acknowledged(_) => counts.0 += 1,
-                Outcome::Failed => counts.1 += 1,
-                Outcome::Unknown => counts.2 += 1,
-            }
-        }
-        counts
-    }
-
-    /// Returns the longest gap between the first acknowledgement after `since` and the writer's stop.
-    pub fn longest_gap_since(&self, since: Instant) -> Gap {
-        let longest = self.gaps_since(since).into_iter().max_by_key(|gap| gap.length());
-        longest.unwrap_or(Gap {
-            from: since.min(self.ended),
-            to: self.ended,
-        })
-    }
-
-    /// Returns the gaps between the first acknowledgement after `since` and the writer's stop, in order.
-    pub fn gaps_since(&self, since: Instant) -> Vec<Gap> {
-        let acknowledged = self.writes.values().filter_map(|write| match write.outcome {
-            Outcome::Acknowledged(at) => Some(at),
-            _ => None,
-        });
-        let mut times: Vec<Instant> = acknowledged.filter(|at| *at >= since && *at < self.ended).collect();
-        // Include the end, or a writer that never recovered would show no gap.
-        times.push(self.ended);
-        times.sort();
-        times
-            .windows(2)
-            .map(|pair| Gap {
-                from: pair[0],
-                to: pair[1],
-            })
-            .collect()
-    }
-
-    /// Returns the gap that ended with the first acknowledgement from `host` after `since`.
-    pub fn gap_before(&self, host: &str, since: Instant) -> Option<Gap> {
-        let acknowledged = self.writes.values().filter_map(|write| match write.outcome {
-            Outcome::Acknowledged(at) if at >= since => Some((at, write.host.as_str())),
-            _ => None,
-        });
-        let (to, _) = acknowledged.clone().filter(|(_, by)| *by == host).min()?;
-        let (from, _) = acknowledged.filter(|(at, _)| *at < to).max()?;
-        Some(Gap { from, to })
-    }
-
-    /// Returns the longest gap after the first acknowledgement.
-    pub fn longest_gap(&self) -> Gap {
-        self.longest_gap_since(self.started)
-    }
-
-    /// The first few of these writes, for a report.
-    pub(super) fn describe(&self, ids: &BTreeSet<u64>) -> Vec<String> {
-        let args = ids.iter().filter_map(|id| {
-            let write = self.writes.get(id)?;
-            let sent = write.sent.saturating_duration_since(self.started);
-            Some(format!("id {id} sent to {} at {:.3} s", write.host, sent.as_secs_f64()))
-        });
-        args.take(10).collect()
     }
 }

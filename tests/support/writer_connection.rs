@@ -9,7 +9,12 @@ use tokio::sync::{OwnedRwLockReadGuard, mpsc, oneshot};
 use tokio::task::JoinSet;
 
 use super::sql::connect_app;
-use super::writer::{Log, Outcome, Write, WriterOptions, entries};
+use super::writer::{Log, WriterOptions, entries};
+use super::written::{Outcome, Write};
+
+const PING_INTERVAL: Duration = Duration::from_millis(250);
+const PING_TIMEOUT: Duration = Duration::from_millis(500);
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A server or proxy that accepts the application's logins.
 #[derive(Clone)]
@@ -20,13 +25,13 @@ pub(super) struct Endpoint {
 }
 
 /// A write to be made.
-pub(super) struct Order {
+pub(super) struct WriteRequest {
     /// The row's id.
     pub(super) id: u64,
     /// Receives the result, unless the worker has moved on.
     pub(super) reply: oneshot::Sender<Answer>,
-    /// Held while the write is in flight.
-    pub(super) open: OwnedRwLockReadGuard<()>,
+    /// Held while the write is in flight, so that pausing the writer waits for it.
+    pub(super) permit: OwnedRwLockReadGuard<()>,
 }
 
 /// The result reported to the worker.
@@ -39,12 +44,12 @@ pub(super) enum Answer {
 }
 
 /// A connection handle. The connection closes on drop.
-pub(super) struct WriterConnection(mpsc::Sender<Order>);
+pub(super) struct WriterConnection(mpsc::Sender<WriteRequest>);
 
 impl WriterConnection {
     /// Spawns the task that connects to the endpoint.
     pub(super) fn open(endpoint: &Endpoint, log: &Log, options: &WriterOptions) -> Self {
-        let (sender, orders) = mpsc::channel(1);
+        let (sender, requests) = mpsc::channel(1);
         let task = Task {
             endpoint: endpoint.clone(),
             log: log.clone(),
@@ -52,13 +57,13 @@ impl WriterConnection {
             conn: None,
             has_stopped: false,
         };
-        tokio::spawn(task.work(orders));
+        tokio::spawn(task.work(requests));
         Self(sender)
     }
 
     /// Queues a write. Returns false if another is still queued.
-    pub(super) fn send(&self, order: Order) -> bool {
-        self.0.try_send(order).is_ok()
+    pub(super) fn send(&self, request: WriteRequest) -> bool {
+        self.0.try_send(request).is_ok()
     }
 }
 
@@ -83,7 +88,7 @@ impl Pool {
     }
 
     /// Starts a write, without waiting for earlier ones.
-    pub(super) fn send(&mut self, order: Order) {
+    pub(super) fn send(&mut self, request: WriteRequest) {
         while let Some(returned) = self.busy.try_join_next() {
             self.idle.extend(returned.expect("a write does not panic"));
         }
@@ -97,27 +102,33 @@ impl Pool {
             has_stopped: false,
         };
         self.busy.spawn(async move {
-            task.write(order).await;
+            task.write(request).await;
             task.conn
         });
     }
 }
 
+/// Owns one connection, and executes writes on it.
 struct Task {
     endpoint: Endpoint,
     log: Log,
     options: WriterOptions,
     conn: Option<Conn>,
+    /// Whether a write has failed under [`WriterOptions::stops_at_error`].
     has_stopped: bool,
 }
 
 impl Task {
-    async fn work(mut self, mut orders: mpsc::Receiver<Order>) {
+    async fn work(mut self, mut requests: mpsc::Receiver<WriteRequest>) {
         loop {
             // Ping while idle, so that the first write after a role change does not hit a dead connection.
-            let idle = Duration::from_millis(if self.conn.is_some() { 250 } else { 20 });
-            match tokio::time::timeout(idle, orders.recv()).await {
-                Ok(Some(order)) => self.write(order).await,
+            let idle = if self.conn.is_some() {
+                PING_INTERVAL
+            } else {
+                RECONNECT_INTERVAL
+            };
+            match tokio::time::timeout(idle, requests.recv()).await {
+                Ok(Some(request)) => self.write(request).await,
                 Ok(None) => return,
                 // Reconnecting would hide that the server has closed the connection.
                 Err(_) if self.options.stops_at_error => {}
@@ -126,17 +137,21 @@ impl Task {
         }
     }
 
+    /// Connects if there is no connection. Otherwise pings it, and drops it if the ping fails.
     async fn keep_open(&mut self) {
-        self.conn = match self.conn.take() {
-            None => connect_app(self.endpoint.address, self.endpoint.secure).await.ok(),
-            Some(mut conn) => {
-                let alive = tokio::time::timeout(Duration::from_millis(500), conn.ping()).await;
-                matches!(alive, Ok(Ok(()))).then_some(conn)
-            }
+        let Some(mut conn) = self.conn.take() else {
+            self.conn = connect_app(self.endpoint.address, self.endpoint.secure).await.ok();
+            return;
         };
+
+        let ping = tokio::time::timeout(PING_TIMEOUT, conn.ping()).await;
+        if matches!(ping, Ok(Ok(()))) {
+            self.conn = Some(conn);
+        }
     }
 
-    async fn write(&mut self, Order { id, reply, open }: Order) {
+    /// Inserts the requested row, and records the write in the log. Records nothing if there is no connection.
+    async fn write(&mut self, WriteRequest { id, reply, permit }: WriteRequest) {
         if self.conn.is_none() && !self.has_stopped {
             self.conn = connect_app(self.endpoint.address, self.endpoint.secure).await.ok();
         }
@@ -144,6 +159,7 @@ impl Task {
             let _ = reply.send(Answer::Other);
             return;
         };
+
         let write = Write {
             host: self.endpoint.name.clone(),
             sent: Instant::now(),
@@ -151,31 +167,54 @@ impl Task {
             error: None,
         };
         entries(&self.log).insert(id, write);
-        let answer = tokio::time::timeout(
-            self.options.timeout,
-            conn.query_drop(format!("INSERT INTO app.t (id) VALUES ({id})")),
-        )
-        .await;
-        let (outcome, error, usable) = match answer {
-            Ok(Ok(())) => (Outcome::Acknowledged(Instant::now()), None, true),
-            Ok(Err(error)) => (classify(&error), Some(error.to_string()), !error.is_fatal()),
-            Err(_) => (Outcome::Unknown, Some("timed out".to_owned()), false),
-        };
+
+        let result = insert_row(&mut conn, id, self.options.timeout).await;
         if let Some(write) = entries(&self.log).get_mut(&id) {
-            (write.outcome, write.error) = (outcome, error);
+            write.outcome = result.outcome;
+            write.error = result.error;
         }
-        self.has_stopped = self.options.stops_at_error && !matches!(outcome, Outcome::Acknowledged(_));
-        if usable && !self.has_stopped {
+
+        let is_acknowledged = matches!(result.outcome, Outcome::Acknowledged(_));
+        self.has_stopped = self.options.stops_at_error && !is_acknowledged;
+        if result.is_connection_usable && !self.has_stopped {
             self.conn = Some(conn);
         }
-        drop(open);
-        // The worker may have gone on to another primary.
-        let acknowledged = matches!(outcome, Outcome::Acknowledged(_));
-        let _ = reply.send(if acknowledged {
+        drop(permit);
+
+        let answer = if is_acknowledged {
             Answer::Acknowledged
         } else {
             Answer::Other
-        });
+        };
+        // The worker may have gone on to another primary.
+        let _ = reply.send(answer);
+    }
+}
+
+struct InsertResult {
+    outcome: Outcome,
+    error: Option<String>,
+    is_connection_usable: bool,
+}
+
+async fn insert_row(conn: &mut Conn, id: u64, timeout: Duration) -> InsertResult {
+    let insert = conn.query_drop(format!("INSERT INTO app.t (id) VALUES ({id})"));
+    match tokio::time::timeout(timeout, insert).await {
+        Ok(Ok(())) => InsertResult {
+            outcome: Outcome::Acknowledged(Instant::now()),
+            error: None,
+            is_connection_usable: true,
+        },
+        Ok(Err(error)) => InsertResult {
+            outcome: classify(&error),
+            error: Some(error.to_string()),
+            is_connection_usable: !error.is_fatal(),
+        },
+        Err(_) => InsertResult {
+            outcome: Outcome::Unknown,
+            error: Some("timed out".to_owned()),
+            is_connection_usable: false,
+        },
     }
 }
 

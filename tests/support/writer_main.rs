@@ -8,7 +8,8 @@ use support::{Writer, WriterOptions, Written};
 
 fn print(written: &Written) {
     let gap = written.longest_gap().length().as_secs_f64();
-    let (acknowledged, error) = (written.acknowledged_ids(), written.first_error());
+    let acknowledged = written.acknowledged_ids();
+    let error = written.first_error();
     println!(
         "{}",
         serde_json::json!({ "acknowledged": acknowledged, "longest_gap": gap, "first_error": error })
@@ -21,6 +22,7 @@ async fn main() {
         .nth(1)
         .and_then(|text| text.parse().ok())
         .expect("the argument is ADDRESS:PORT");
+
     // The table may have the rows of an earlier process.
     let first_id = SystemTime::UNIX_EPOCH.elapsed().expect("the clock is set").as_secs() * 1000;
     let options = WriterOptions {
@@ -30,9 +32,9 @@ async fn main() {
         ..Default::default()
     };
     let writer = Writer::at(address, options);
-    std::io::stdin()
-        .lines()
-        .map_while(Result::ok)
-        .for_each(|_| print(&writer.so_far()));
+
+    for _line in std::io::stdin().lines().map_while(Result::ok) {
+        print(&writer.so_far());
+    }
     print(&writer.stop().await);
 }

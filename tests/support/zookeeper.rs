@@ -19,6 +19,7 @@ use mysql_ha_core::model::records::{
 };
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::model::time::{Moment, Wall};
+use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -39,7 +40,7 @@ impl Server {
     }
 
     /// Starts a server with extra configuration lines. The closure receives the server's directory.
-    pub async fn start_with(more: impl FnOnce(&std::path::Path) -> String) -> Server {
+    pub async fn start_with(extra_lines: impl FnOnce(&std::path::Path) -> String) -> Server {
         let port = ports::free();
         let directory = tempfile::tempdir().unwrap();
         let data = directory.path().join("data");
@@ -47,9 +48,10 @@ impl Server {
             "tickTime=100\nminSessionTimeout=200\nmaxSessionTimeout=60000\ndataDir={}\nclientPort={port}\n\
              clientPortAddress=127.0.0.1\nadmin.enableServer=false\n{}",
             data.display(),
-            more(directory.path()),
+            extra_lines(directory.path()),
         );
         std::fs::write(directory.path().join("zoo.cfg"), config).unwrap();
+
         let mut server = Server {
             java: None,
             directory,
@@ -59,6 +61,7 @@ impl Server {
         server
     }
 
+    /// Starts the server's process with its existing data. Does not wait until it serves.
     pub fn up(&mut self) {
         let java = Command::new(crate::repository().join("target/servers/bin/zookeeper"))
             .arg(self.directory.path().join("zoo.cfg"))
@@ -81,14 +84,14 @@ impl Server {
         }
     }
 
+    /// Sends SIGSTOP, and waits until all threads have stopped.
     pub fn freeze(&self) {
         self.signal("-STOP");
         let pid = self.java.as_ref().unwrap().id();
-        while !process::is_stalled(pid) {
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        process::wait_until_stalled(pid);
     }
 
+    /// Resumes the server after [`Server::freeze`].
     pub fn thaw(&self) {
         self.signal("-CONT");
     }
@@ -98,6 +101,7 @@ impl Server {
         assert!(Command::new("kill").args([signal, &pid]).status().unwrap().success());
     }
 
+    /// Returns the options for a session with this server.
     pub fn options(&self) -> Options {
         Options {
             hosts: vec![format!("127.0.0.1:{}", self.port)],
@@ -123,24 +127,15 @@ pub struct Gate {
 }
 
 impl Gate {
+    /// Starts an open proxy to the local port `server`.
     pub async fn to(server: u16) -> Gate {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let (shut, is_shut) = watch::channel(false);
+
         tokio::spawn(async move {
-            while let Ok((mut client, _)) = listener.accept().await {
-                let mut is_shut = is_shut.clone();
-                tokio::spawn(async move {
-                    let through = async {
-                        let mut server = tokio::net::TcpStream::connect(("127.0.0.1", server)).await.unwrap();
-                        let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
-                    };
-                    tokio::select! {
-                        biased;
-                        _ = is_shut.wait_for(|shut| *shut) => {}
-                        () = through => {}
-                    }
-                });
+            while let Ok((client, _)) = listener.accept().await {
+                tokio::spawn(forward_until_shut(client, server, is_shut.clone()));
             }
         });
         Gate { port, shut }
@@ -155,6 +150,21 @@ impl Gate {
     }
 }
 
+/// Relays a client's connection to the server, until it ends or the gate is shut.
+async fn forward_until_shut(mut client: TcpStream, server_port: u16, mut is_shut: watch::Receiver<bool>) {
+    let forwarding = async {
+        let mut server = TcpStream::connect(("127.0.0.1", server_port)).await.unwrap();
+        let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
+    };
+
+    tokio::select! {
+        biased;
+        _ = is_shut.wait_for(|shut| *shut) => {}
+        () = forwarding => {}
+    }
+}
+
+/// Returns the time on a monotonic clock that starts at 1000 s.
 pub fn clock() -> Moment {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     Moment(0) + Duration::from_secs(1000) + START.elapsed()
@@ -176,11 +186,13 @@ impl Agent {
         let tree = Tree::new("/mysql-ha", "orders");
         let session_handle = SessionHandle::open(options, clock);
         session_handle.connected(PATIENCE).await.unwrap();
+
         let writer = Writer::new(&session_handle, tree.clone());
         let viewer = watch_cluster(&session_handle, tree, clock);
         let own = Arc::new(Registration::new(writer.clone(), name.to_owned(), clock));
         let keeper = LeaseKeeper::new(writer.clone(), own.clone(), name.to_owned(), "first".to_owned(), clock);
         let view = viewer.view();
+
         let mut agent = Agent {
             name: name.to_owned(),
             writer,
@@ -193,6 +205,7 @@ impl Agent {
         agent
     }
 
+    /// Like [`Agent::new`], but also creates the parent nodes and registers the name.
     pub async fn ready(server: &Server, name: &str) -> Agent {
         let mut agent = Agent::new(server.options(), name).await;
         agent.writer.prepare().await.unwrap();
@@ -212,6 +225,7 @@ impl Agent {
         snapshot.unwrap_or_else(|_| panic!("{} still sees {:#?}", self.name, self.now()))
     }
 
+    /// Returns the latest snapshot, without asking ZooKeeper.
     pub fn now(&self) -> Arc<ClusterSnapshot> {
         self.view.borrow().clone()
     }
@@ -231,6 +245,7 @@ pub fn write(purpose: Purpose, ops: Vec<Op>) -> Write {
     Write { purpose, ops }
 }
 
+/// Returns a `topology` record without a primary or members.
 pub fn topology(epoch: u64) -> Record {
     Record::Topology(Box::new(Topology {
         link: None,
@@ -266,6 +281,7 @@ pub fn topology(epoch: u64) -> Record {
     }))
 }
 
+/// Returns the `master` record with which `name` claims `epoch`.
 pub fn master(name: &str, epoch: u64) -> Record {
     Record::Master(Master {
         name: name.into(),
@@ -277,6 +293,7 @@ pub fn master(name: &str, epoch: u64) -> Record {
     })
 }
 
+/// Returns a 20 s lease of `name`, which has not enabled writes.
 pub fn lease(name: &str, epoch: u64, sequence: u64) -> Lease {
     Lease {
         name: name.into(),
@@ -294,6 +311,7 @@ pub fn lease(name: &str, epoch: u64, sequence: u64) -> Lease {
     }
 }
 
+/// Returns the record of an agent that is starting and has not observed its server.
 pub fn record(name: &str, instance: &str) -> AgentRecord {
     AgentRecord {
         link: None,
@@ -340,7 +358,7 @@ pub fn record(name: &str, instance: &str) -> AgentRecord {
     }
 }
 
-/// The first claim of a cluster.
+/// Builds the first claim of a cluster, by `name`.
 pub fn adopt(name: &str) -> Write {
     write(
         Purpose::Adopt,
@@ -354,24 +372,18 @@ pub fn adopt(name: &str) -> Write {
 
 /// Builds a claim of `epoch` by `name`, conditional on the versions in `snapshot`.
 pub fn claim(name: &str, epoch: u64, snapshot: &ClusterSnapshot) -> Write {
-    write(
-        Purpose::Claim,
-        vec![
-            Op::Set(
-                Path::Topology,
-                topology(epoch),
-                snapshot.topology.present().unwrap().version,
-            ),
-            Op::Create(Path::Master, master(name, epoch)),
-            Op::Set(
-                Path::Lease,
-                Record::Lease(lease(name, epoch, 1)),
-                snapshot.lease.present().unwrap().version,
-            ),
-        ],
-    )
+    let topology_version = snapshot.topology.present().unwrap().version;
+    let lease_version = snapshot.lease.present().unwrap().version;
+
+    let ops = vec![
+        Op::Set(Path::Topology, topology(epoch), topology_version),
+        Op::Create(Path::Master, master(name, epoch)),
+        Op::Set(Path::Lease, Record::Lease(lease(name, epoch, 1)), lease_version),
+    ];
+    write(Purpose::Claim, ops)
 }
 
+/// Returns a digest login whose nodes everyone may read.
 pub fn auth() -> Auth {
     Auth {
         user: "ha".into(),

@@ -22,6 +22,7 @@ pub(crate) fn serve(listener: TcpListener, cluster: &Cluster) -> String {
         "http://{}/ui",
         listener.local_addr().expect("a bound socket has an address")
     );
+
     let hosts = cluster.hosts.clone();
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {

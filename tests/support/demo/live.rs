@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use test_support::{Cluster, Kind, Outcome, Writer, Written};
+use test_support::{Cluster, Kind, Write, Writer, Written};
 
 use super::screen::Screen;
 
@@ -16,26 +16,33 @@ pub(crate) async fn show(screen: &Screen, cluster: &Cluster, writer: &OnceLock<W
     if !screen.is_terminal() {
         return std::future::pending().await;
     }
+
     let mut rounds = tokio::time::interval(ROUND);
     rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         rounds.tick().await;
-        let topology = cluster.tree.get("topology").await.ok().flatten().unwrap_or_default();
-        let agents = cluster.tree.children("agents").await.unwrap_or_default();
-        let written = writer.get().map(Writer::so_far);
-        let mut lines = vec![String::new(), header(&topology)];
-        for host in &cluster.hosts {
-            let agent = agents.get(&host.name).cloned().unwrap_or_default();
-            let running = host.is_running(Kind::Mysqld);
-            lines.push(server_line(&host.name, running, &topology, &agent, written.as_ref()));
-        }
-        lines.push(
-            written
-                .as_ref()
-                .map_or_else(|| "  client  not started".into(), client_line),
-        );
-        screen.draw(lines);
+        screen.draw(table_lines(cluster, writer).await);
     }
+}
+
+/// Reads the current state, and formats a header, one line per server and one for the client.
+async fn table_lines(cluster: &Cluster, writer: &OnceLock<Writer>) -> Vec<String> {
+    let topology = cluster.tree.get("topology").await.ok().flatten().unwrap_or_default();
+    let agents = cluster.tree.children("agents").await.unwrap_or_default();
+    let written = writer.get().map(Writer::so_far);
+
+    let mut lines = vec![String::new(), header(&topology)];
+    for host in &cluster.hosts {
+        let agent = agents.get(&host.name).cloned().unwrap_or_default();
+        let running = host.is_running(Kind::Mysqld);
+        lines.push(server_line(&host.name, running, &topology, &agent, written.as_ref()));
+    }
+
+    match &written {
+        Some(written) => lines.push(client_line(written)),
+        None => lines.push("  client  not started".into()),
+    }
+    lines
 }
 
 fn header(topology: &Value) -> String {
@@ -71,19 +78,18 @@ fn server_line(name: &str, running: bool, topology: &Value, agent: &Value, writt
 /// Formats the client's write count, rate and time since the last acknowledgement.
 fn client_line(written: &Written) -> String {
     let now = Instant::now();
-    let times = written.writes.values().filter_map(|write| match write.outcome {
-        Outcome::Acknowledged(at) => Some(at),
-        _ => None,
-    });
-    let (mut count, mut recent, mut last) = (0_u32, 0_u32, None);
-    for at in times {
-        count += 1;
-        recent += u32::from(now.saturating_duration_since(at) < Duration::from_secs(1));
-        last = last.max(Some(at));
-    }
-    let silent = last.map_or(0.0, |at| now.saturating_duration_since(at).as_secs_f64());
+    let ages: Vec<Duration> = written
+        .writes
+        .values()
+        .filter_map(Write::acknowledged_at)
+        .map(|at| now.saturating_duration_since(at))
+        .collect();
+
+    let count = ages.len();
+    let rate = ages.iter().filter(|age| **age < Duration::from_secs(1)).count();
+    let latest_age = ages.iter().min().map_or(0.0, Duration::as_secs_f64);
     format!(
-        "  client  {count} writes acknowledged, {recent}/s, latest {silent:.2} s ago; longest gap {:.0} ms",
+        "  client  {count} writes acknowledged, {rate}/s, latest {latest_age:.2} s ago; longest gap {:.0} ms",
         written.longest_gap().length().as_secs_f64() * 1000.0
     )
 }

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use test_support::interrupt::Interrupt;
-use test_support::{Cluster, Sandbox};
+use test_support::{Cluster, Sandbox, panic_message};
 
 use screen::Screen;
 
@@ -32,31 +32,44 @@ fn main() {
             std::process::exit(2);
         }
     };
+
     let interrupt = Interrupt::listen();
     let terminal = std::io::stdout().is_terminal();
-    let keeper = std::env::var(saved::KEEPER).ok();
-    let code = match keeper {
-        None if keep => saved::front(&interrupt, terminal),
-        None => perform(&interrupt, Screen::new(terminal), None),
-        Some(output) => {
-            let staying = saved::end_with_front(&interrupt);
-            perform(&interrupt, Screen::new(output == "terminal"), Some(staying))
-        }
+    let code = if let Ok(front_output) = std::env::var(saved::KEEPER) {
+        // This is the background process of `--keep`.
+        let staying = saved::end_with_front(&interrupt);
+        run_until_interrupted(&interrupt, Screen::new(front_output == "terminal"), Some(staying))
+    } else if keep {
+        saved::front(&interrupt, terminal)
+    } else {
+        run_until_interrupted(&interrupt, Screen::new(terminal), None)
     };
     std::process::exit(code);
 }
 
+/// What `--keep` needs to leave the cluster running.
+struct Keep {
+    /// Once this is set, the exit of the front process no longer stops the cluster.
+    staying: Arc<AtomicBool>,
+    dashboard_listener: TcpListener,
+}
+
 /// Runs the demo and returns the exit code. With `staying`, a successful run sets it and keeps the cluster running.
-fn perform(interrupt: &Interrupt, screen: Screen, staying: Option<Arc<AtomicBool>>) -> i32 {
+fn run_until_interrupted(interrupt: &Interrupt, screen: Screen, staying: Option<Arc<AtomicBool>>) -> i32 {
     report_panics(interrupt.clone(), screen.clone());
-    let mut places = Vec::new();
-    let staying = staying.as_deref().map(|staying| (staying, dashboard::listen()));
+    let keep = staying.map(|staying| Keep {
+        staying,
+        dashboard_listener: dashboard::listen(),
+    });
+
+    let mut folders = Vec::new();
     let outcome = catch_unwind(AssertUnwindSafe(|| {
-        let (places, screen) = (&mut places, &screen);
-        test_support::run("demo", async move |stage: Sandbox| {
-            places.extend([stage.folder().to_owned(), stage.sockets().to_owned()]);
+        let folders = &mut folders;
+        let screen = &screen;
+        test_support::run("demo", async move |sandbox: Sandbox| {
+            folders.extend([sandbox.folder().to_owned(), sandbox.sockets().to_owned()]);
             tokio::select! {
-                code = demo(screen, &stage, staying) => code,
+                code = demo(screen, &sandbox, keep) => code,
                 code = interrupt.raised() => {
                     screen.leave_table();
                     screen.print("\ninterrupted: stopping the cluster\n");
@@ -66,23 +79,26 @@ fn perform(interrupt: &Interrupt, screen: Screen, staying: Option<Arc<AtomicBool
         })
     }));
     if interrupt.is_raised() {
-        remove(&places);
+        remove(&folders);
     }
     outcome.unwrap_or(1)
 }
 
-async fn demo(screen: &Screen, stage: &Sandbox, staying: Option<(&AtomicBool, TcpListener)>) -> i32 {
+/// Runs all steps, prints the verdicts and returns the exit code. With `keep`, a successful run never returns.
+async fn demo(screen: &Screen, sandbox: &Sandbox, keep: Option<Keep>) -> i32 {
     screen.print(INTRODUCTION);
-    let cluster: Cluster = story::set_up(screen, stage).await;
+    let cluster: Cluster = story::set_up(screen, sandbox).await;
     let verdicts = story::play(screen, &cluster).await;
     screen.print(&format!("\n{}\n", verdicts.text()));
     if !verdicts.all_held() {
         screen.print("Some checks failed: see above.\n");
         return 1;
     }
-    if let Some((staying, listener)) = staying {
-        staying.store(true, Ordering::SeqCst);
-        saved::stay(screen, &cluster, stage, &dashboard::serve(listener, &cluster)).await;
+
+    if let Some(keep) = keep {
+        keep.staying.store(true, Ordering::SeqCst);
+        let dashboard_url = dashboard::serve(keep.dashboard_listener, &cluster);
+        saved::stay(screen, &cluster, sandbox, &dashboard_url).await;
     }
     0
 }
@@ -102,18 +118,14 @@ fn report_panics(interrupt: Interrupt, screen: Screen) {
             return;
         }
         screen.leave_table();
-        let payload = panic.payload();
-        let text = payload
-            .downcast_ref::<String>()
-            .map(String::as_str)
-            .or(payload.downcast_ref::<&str>().copied());
+        let text = panic_message(panic.payload());
         eprintln!("\nThe demo failed: {}", text.unwrap_or("unknown error"));
     }));
 }
 
 /// Removes files that a running copy recreated after the cleanup. Call it once all threads have ended.
-fn remove(places: &[PathBuf]) {
-    for place in places {
-        let _ = std::fs::remove_dir_all(place);
+fn remove(folders: &[PathBuf]) {
+    for folder in folders {
+        let _ = std::fs::remove_dir_all(folder);
     }
 }

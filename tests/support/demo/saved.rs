@@ -9,10 +9,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use test_support::interrupt::Interrupt;
-use test_support::{Cluster, Kind, Sandbox, repository};
+use test_support::{Cluster, Host, Kind, Sandbox, repository};
 
 use super::screen::Screen;
 
@@ -23,7 +25,10 @@ pub(crate) const KEEPER: &str = "MYSQL_HA_DEMO_KEEPER";
 const KEPT: &str = "\0";
 
 /// The restart delay, like `RestartSec=5`. Long enough to observe a failover.
-const RESTART: Duration = Duration::from_secs(5);
+const RESTART_DELAY: Duration = Duration::from_secs(5);
+
+/// The conventional exit code after SIGINT.
+const EXIT_INTERRUPTED: i32 = 130;
 
 /// Runs the front process and returns its exit code.
 #[expect(
@@ -33,24 +38,28 @@ const RESTART: Duration = Duration::from_secs(5);
 pub(crate) fn front(interrupt: &Interrupt, terminal: bool) -> i32 {
     let (output, writer) = std::io::pipe().expect("a pipe can be made");
     let mut keeper = start_keeper(writer, terminal);
+
     // EOF on stdin tells the keeper that the front has exited or was interrupted.
-    let bond = keeper.stdin.take();
-    let ours = interrupt.clone();
+    let keeper_stdin = keeper.stdin.take();
+    let shutdown = interrupt.clone();
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .build()
             .expect("a runtime can be built");
-        runtime.block_on(ours.raised());
-        drop(bond);
+        runtime.block_on(shutdown.raised());
+        drop(keeper_stdin);
     });
-    let kept = copy(output);
-    if kept {
+
+    let keeper_stays = relay_output(output);
+    if keeper_stays {
         return 0;
     }
+
     let code = keeper.wait().ok().and_then(|status| status.code()).unwrap_or(1);
-    if interrupt.is_raised() { 130 } else { code }
+    if interrupt.is_raised() { EXIT_INTERRUPTED } else { code }
 }
 
+/// Runs this program again as the keeper, with its stdout and stderr in `output`.
 fn start_keeper(output: PipeWriter, terminal: bool) -> Child {
     let program = std::env::current_exe().expect("a program knows its own file");
     let errors = output.try_clone().expect("a pipe can be shared");
@@ -68,55 +77,67 @@ fn start_keeper(output: PipeWriter, terminal: bool) -> Child {
 }
 
 /// Relays the keeper's output. Returns true if it stays running, and false if it exits.
-fn copy(mut output: PipeReader) -> bool {
+fn relay_output(mut output: PipeReader) -> bool {
     let mut bytes = [0; 4096];
     loop {
         let count = match output.read(&mut bytes) {
             Ok(0) | Err(_) => return false,
             Ok(count) => count,
         };
-        let (text, kept) = match bytes[..count].iter().position(|byte| KEPT.as_bytes().contains(byte)) {
-            Some(end) => (&bytes[..end], true),
-            None => (&bytes[..count], false),
-        };
+
+        let marker_index = bytes[..count].iter().position(|byte| KEPT.as_bytes().contains(byte));
+        let text = &bytes[..marker_index.unwrap_or(count)];
         let mut out = std::io::stdout().lock();
         let _ = out.write_all(text).and_then(|()| out.flush());
-        if kept {
+
+        if marker_index.is_some() {
             return true;
         }
     }
 }
 
-/// Interrupts the keeper if the front exits before [`stay`].
-pub(crate) fn end_with_front(interrupt: &Interrupt) -> std::sync::Arc<std::sync::atomic::AtomicBool> {
-    let staying = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
-    let (ours, stays) = (interrupt.clone(), staying.clone());
+/// Interrupts the keeper when the front exits, unless the returned flag is set by then. Set it before [`stay`].
+pub(crate) fn end_with_front(interrupt: &Interrupt) -> Arc<AtomicBool> {
+    let staying = Arc::new(AtomicBool::new(false));
+
+    let interrupt = interrupt.clone();
+    let is_staying = Arc::clone(&staying);
     std::thread::spawn(move || {
+        // This blocks until the front closes the pipe.
         let _ = std::io::stdin().read_to_end(&mut Vec::new());
-        if !stays.load(std::sync::atomic::Ordering::SeqCst) {
-            ours.raise(130);
+        if !is_staying.load(Ordering::SeqCst) {
+            interrupt.raise(EXIT_INTERRUPTED);
         }
     });
+
     staying
 }
 
 /// Prints example commands and releases the front. Then restarts killed processes until interrupted.
-pub(crate) async fn stay(screen: &Screen, cluster: &Cluster, stage: &Sandbox, dashboard: &str) {
-    write_commands(cluster, stage.folder());
-    screen.print(&commands(stage.folder(), dashboard));
+pub(crate) async fn stay(screen: &Screen, cluster: &Cluster, sandbox: &Sandbox, dashboard: &str) {
+    write_commands(cluster, sandbox.folder());
+    screen.print(&commands(sandbox.folder(), dashboard));
     screen.print(KEPT);
-    let watched = cluster.hosts.iter().flat_map(|host| Kind::ALL.map(|kind| (host, kind)));
-    let each = watched.map(|(host, kind)| async move {
-        let mut looks = tokio::time::interval(Duration::from_millis(200));
-        loop {
-            looks.tick().await;
-            if !host.is_running(kind) {
-                tokio::time::sleep(RESTART).await;
-                host.start(kind);
-            }
+
+    let mut supervisors = Vec::new();
+    for host in &cluster.hosts {
+        for kind in Kind::ALL {
+            supervisors.push(supervise(host, kind));
         }
-    });
-    futures_util::future::join_all(each).await;
+    }
+    futures_util::future::join_all(supervisors).await;
+}
+
+/// Restarts a process whenever it has exited. Never returns.
+async fn supervise(host: &Host, kind: Kind) {
+    let mut ticks = tokio::time::interval(Duration::from_millis(200));
+    loop {
+        ticks.tick().await;
+        if !host.is_running(kind) {
+            tokio::time::sleep(RESTART_DELAY).await;
+            host.start(kind);
+        }
+    }
 }
 
 /// Writes wrapper scripts for the agent binary and the MySQL client of each host.
@@ -128,6 +149,7 @@ fn write_commands(cluster: &Cluster, folder: &Path) {
             .map(|word| format!("\"{word}\""))
             .collect();
         write_script(&folder.join(&host.name), &format!("exec {}", line.join(" ")));
+
         let client = repository().join("target/servers/bin/mysql");
         let line = format!(
             "exec \"{}\" -uroot -S \"{}\" \"$@\"",
@@ -144,6 +166,7 @@ fn write_script(path: &Path, line: &str) {
     written.unwrap_or_else(|error| panic!("cannot write {}: {error}", path.display()));
 }
 
+/// Returns the instructions for using the running cluster. Paths are relative to the current directory if possible.
 fn commands(folder: &Path, dashboard: &str) -> String {
     let folder = std::env::current_dir()
         .ok()
@@ -176,7 +199,7 @@ To stop and delete the cluster:
 
   kill {pid}
 ",
-        restart = RESTART.as_secs(),
+        restart = RESTART_DELAY.as_secs(),
         pid = std::process::id(),
     )
 }

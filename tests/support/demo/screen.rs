@@ -1,6 +1,5 @@
 //! The demo's output: log lines and, on a terminal, a live table below them.
 
-use std::fmt::Write as _;
 use std::io::Write as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
@@ -33,17 +32,20 @@ impl Table {
     }
 
     /// Renders the table with wrapping disabled, because a wrapped line would break the line count.
-    fn put(&mut self) -> String {
+    fn render(&mut self) -> String {
+        const DISABLE_WRAPPING: &str = "\x1b[?7l";
+        const ENABLE_WRAPPING: &str = "\x1b[?7h";
+
         self.drawn = self.lines.len();
-        match self.drawn {
-            0 => String::new(),
-            _ => format!("\x1b[?7l{}\n\x1b[?7h", self.lines.join("\n")),
+        if self.lines.is_empty() {
+            return String::new();
         }
+        format!("{DISABLE_WRAPPING}{}\n{ENABLE_WRAPPING}", self.lines.join("\n"))
     }
 }
 
 impl Screen {
-    /// `terminal`: whether a table can be drawn.
+    /// Creates the screen. The live table is drawn only if the output is a `terminal`.
     pub(crate) fn new(terminal: bool) -> Self {
         Self(Arc::new(Inner {
             started: Instant::now(),
@@ -65,8 +67,9 @@ impl Screen {
     /// Prints complete lines above the table.
     pub(crate) fn print(&self, text: &str) {
         let mut table = self.table();
-        let (erase, put) = (table.erase(), table.put());
-        emit(&format!("{erase}{text}{put}"));
+        let erase = table.erase();
+        let redraw = table.render();
+        emit(&format!("{erase}{text}{redraw}"));
     }
 
     /// Replaces the table.
@@ -75,10 +78,10 @@ impl Screen {
             return;
         }
         let mut table = self.table();
-        let mut text = table.erase();
+        let erase = table.erase();
         table.lines = lines;
-        let _ = write!(text, "{}", table.put());
-        emit(&text);
+        let redraw = table.render();
+        emit(&format!("{erase}{redraw}"));
     }
 
     /// Leaves the table on the screen as it is, and forgets it.
