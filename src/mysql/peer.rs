@@ -5,7 +5,7 @@
 //! | [`reach`] | Does the host accept connections? | a replica whose primary is silent, fast takeover |
 //! | [`connect`] | Is it the expected member? The caller then asks more. | comparisons, clones, `remove` |
 //! | [`gtids`] | Which server is it, and what has it executed? | `check`, `prestart` |
-//! | [`outside_source`] | How far is a standby's source, and is it writable? | the agent, `standby` |
+//! | [`external_source`] | How far is a standby's source, and is it writable? | the agent, `standby` |
 //! | [`greets`] | Is a server running there? | `standby` |
 //! | [`greets_at`], [`unmanaged_writer`] | Has another server taken a member's place? | the agent |
 //!
@@ -131,7 +131,7 @@ pub(crate) async fn gtids(target: &Target, limit: Duration) -> Result<Gtids, Mys
 }
 
 /// Reads an external source, which has no agent. That needs no privileges. `now` is recorded as the time of the read.
-pub(crate) async fn outside_source(connection: &mut LazyConnection, now: Moment) -> Result<RemoteView, MysqlError> {
+pub(crate) async fn external_source(connection: &mut LazyConnection, now: Moment) -> Result<RemoteView, MysqlError> {
     const SQL: &str = "SELECT @@server_id AS id, @@global.gtid_purged AS purged";
 
     // `read_only` is ON before its statement has finished waiting, so the GTIDs are read afterwards.

@@ -66,7 +66,7 @@ impl Request<'_> {
         // Maintenance of a replica with `replica.sync: false` makes no difference to a failover.
         let is_non_sync_replica = snapshot.maintenance_of(name).is_none()
             && snapshot.last_writer() != Some(name)
-            && non_sync::is_outside(snapshot, name);
+            && non_sync::is_outside_sync_set(snapshot, name);
         if self.allow_no_failover || is_non_sync_replica {
             Needs::Durability
         } else {

@@ -271,7 +271,7 @@ impl Round<'_> {
         // Where the agent cannot log in as the channel does, the channel itself is the only evidence.
         let channel = self.facts.as_ref().and_then(|facts| facts.channel.as_ref());
         if login.is_none() && channel.is_some_and(|channel| channel.io != IoThread::Yes) {
-            return Rehearsal::Unproven("its IO thread is not connected, and its login cannot be rehearsed".into());
+            return Rehearsal::Unproven("its IO thread is not connected, and its login cannot be tested".into());
         }
 
         if server.is_some_and(|server| !server.healthy) {

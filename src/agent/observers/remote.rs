@@ -130,7 +130,7 @@ async fn watch_server(ctx: &TaskContext, config: &Config, address: &str) {
     let mut snapshots = ctx.snapshot.clone();
 
     loop {
-        let view = peer::outside_source(&mut connection, now()).await;
+        let view = peer::external_source(&mut connection, now()).await;
         store(ctx, view.map_err(Message::from));
 
         // During a cut-over, the second wait ends at once.

@@ -71,7 +71,7 @@ pub(super) fn describe(mut plan: Plan, ctx: &Context<'_>, topology: &Topology, n
             .locks()
             .into_iter()
             .map(|(_, lock)| lock.record.name.as_str())
-            .filter(|name| !non_sync::is_outside(snapshot, name))
+            .filter(|name| !non_sync::is_outside_sync_set(snapshot, name))
             .collect();
         if let Some(warning) = no_replica_left(topology.durability.mode, &sync_voters, plan.to.as_deref()) {
             plan.warnings.push(warning);

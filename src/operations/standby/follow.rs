@@ -16,7 +16,7 @@ use crate::operations::rejoin::is_cloning;
 use crate::operations::session::{self, Tree, update_topology};
 use crate::os::clock;
 use crate::os::runtime::exit::{Exit, SubcommandError, refused, usage};
-use mysql_ha_core::eligibility::{candidates::allows_promotion, feeders};
+use mysql_ha_core::eligibility::{candidates::allows_promotion, upstream_replicas};
 use mysql_ha_core::findings;
 use mysql_ha_core::model::link::{Link, Remote};
 use mysql_ha_core::model::message::Message;
@@ -142,7 +142,7 @@ fn describe_success(config: &Config, snapshot: &ClusterSnapshot, remote: &Remote
     let done = Message::new(format!("this cluster is the standby of {remote}"));
     let unverified = snapshot
         .last_topology()
-        .and_then(|topology| trust::doubt(topology, &config.name));
+        .and_then(|topology| trust::unverified_data(topology, &config.name));
 
     match unverified {
         Some(why) => done.and(why),
@@ -220,8 +220,8 @@ async fn plan(
 
     link.servers.clone_from(&site_view.addresses);
     // Any replica of the source may become the donor for the first clone.
-    let source_replicas = source_cluster.into_iter().flat_map(feeders::replicas);
-    link.feeders = source_replicas.map(|server| server.server_uuid).collect();
+    let source_replicas = source_cluster.into_iter().flat_map(upstream_replicas::replicas);
+    link.upstreams = source_replicas.map(|server| server.server_uuid).collect();
 
     let data = choose_data(config, own, &address, &server_view, args.data).await?;
     if data == Data::Replace {
@@ -302,7 +302,9 @@ async fn choose_data(
     let can_become_leader = allows_promotion(agent) && own.pause.present().is_none();
     if data == Data::Replace && !can_become_leader {
         let hint = "end a pause, or use a host that can be promoted";
-        return Err(Message::new("this server would clone the source, but could not lead").with_hint(hint));
+        return Err(
+            Message::new("this server would clone the source, but could not be the standby leader").with_hint(hint),
+        );
     }
     Ok(data)
 }

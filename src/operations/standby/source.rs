@@ -17,7 +17,7 @@ use mysql_ha_core::model::remote::RemoteView;
 /// Reads the server at `address` with this host's replication account.
 pub(super) async fn read(config: &Config, address: &str) -> Result<RemoteView, MysqlError> {
     let mut connection = LazyConnection::new(remote_replica(config, address, &config.mysql.replication.user)?);
-    peer::outside_source(&mut connection, clock::now()).await
+    peer::external_source(&mut connection, clock::now()).await
 }
 
 /// Returns the text of an error from the source. Its hints are left out, because they are about the local server.

@@ -163,7 +163,7 @@ pub(crate) async fn promote(
 
     let (leader, topology) = primary_and_topology(&tree)?;
     let last = describe_last_received(config, &tree, &leader).await?;
-    let caveat = match trust::doubt(&topology, &leader) {
+    let caveat = match trust::unverified_data(&topology, &leader) {
         Some(why) => format!("more may be lost: {}\n", why.text()),
         None => String::new(),
     };

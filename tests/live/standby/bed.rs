@@ -134,7 +134,7 @@ pub(super) async fn create_accounts(source: &Host, standby: &Cluster) {
 }
 
 /// Runs `standby follow` for a server without an agent, then the statements that it prints, and then itself again.
-pub(super) async fn follow_outside(standby: &Cluster, source: &Host, line: &str) -> CommandOutput {
+pub(super) async fn follow_external(standby: &Cluster, source: &Host, line: &str) -> CommandOutput {
     let refused = command(standby, line).await.expect_code(5).stderr;
     let config = crate::rotation::config(&standby.hosts[0]);
     let password = format!("'{}'", config.mysql.replication.password.reveal());

@@ -8,7 +8,7 @@ use support::{
 };
 
 use super::bed::{
-    Bed, assert_everywhere, command, command_on, create_accounts, follow_outside, head, is_ready, options, reports,
+    Bed, assert_everywhere, command, command_on, create_accounts, follow_external, head, is_ready, options, reports,
     start_empty, status, writer,
 };
 use crate::restores::shell;
@@ -132,7 +132,7 @@ fn a_filter_that_is_set_during_a_drill_rolls_it_back() {
             output
                 .expect_code(1)
                 .stderr
-                .contains(&format!("{}, which feeds the standby", feeder.name))
+                .contains(&format!("{}, the standby's upstream replica", feeder.name))
         );
         feeder.resume(Kind::Agent);
         is_not_ready(&bed.sites.west, &[&feeder.name, "mysql-ha-agent verify"]).await;
@@ -257,7 +257,7 @@ fn data_from_before_the_gtids_blocks_the_cut_over() {
         assert_eq!(old.value::<String>("SELECT @@global.gtid_purged").await, "");
         start_empty(west).await;
         let follow = format!("standby follow {}:{MYSQL_PORT}", old.address);
-        assert!(follow_outside(west, old, &follow).await.stdout.contains("verify"));
+        assert!(follow_external(west, old, &follow).await.stdout.contains("verify"));
         is_not_ready(west, &["mysql-ha-agent verify"]).await;
 
         old.execute(&["SET PERSIST super_read_only=ON"]).await;

@@ -10,7 +10,7 @@ use support::{
 };
 
 use super::bed::{
-    Bed, command, command_on, create_accounts, follow_outside, head, is_ready, options, start_empty, writer,
+    Bed, command, command_on, create_accounts, follow_external, head, is_ready, options, start_empty, writer,
 };
 use crate::{documented, rotation};
 
@@ -184,7 +184,7 @@ fn plain_mysql_8_0_migrates_into_a_cluster_on_8_4() {
         start_empty(west).await;
         let [follow] = documented::MIGRATE.arguments();
         let follow = follow.replace("old-db:3306", &format!("{}:{MYSQL_PORT}", old.address));
-        follow_outside(west, old, &follow).await;
+        follow_external(west, old, &follow).await;
         let writers = SiteWriters::start(
             &sites,
             [
@@ -406,7 +406,7 @@ fn the_documented_dump_moves_everything_from_8_0_to_8_4() {
         init(west, &west.hosts[1], &join.replace("agent.secrets", &secrets)).await;
         let [follow] = documented::MIGRATE.arguments();
         let follow = follow.replace("old-db:3306", &format!("{}:{MYSQL_PORT} --keep-data", old.address));
-        follow_outside(west, old, &follow).await;
+        follow_external(west, old, &follow).await;
         west.hosts[0].execute(&["SET GLOBAL event_scheduler=ON"]).await;
         let later = "CREATE FUNCTION app.latest() RETURNS BIGINT RETURN (SELECT MAX(id) FROM app.orders)";
         old.execute(&[

@@ -138,7 +138,7 @@ pub fn check(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result<(),
     if only_observes(snapshot, name) || only_observes(snapshot, primary) {
         return Err("failover.mode is observe, so the agents change nothing".into());
     }
-    if name != primary && non_sync::is_outside(snapshot, name) {
+    if name != primary && non_sync::is_outside_sync_set(snapshot, name) {
         return Ok(());
     }
 

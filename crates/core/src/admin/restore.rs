@@ -118,7 +118,7 @@ pub fn record(snapshot: &ClusterSnapshot, name: &str, uuid: &str, restore: Resto
     let in_service =
         || Message::new(format!("{name} is no longer in maintenance")).with_hint("see 'mysql-ha-agent status'");
     let entry = snapshot.planned_maintenance(name).ok_or_else(in_service)?;
-    if !non_sync::is_outside(snapshot, name) || snapshot.last_writer() == Some(name) {
+    if !non_sync::is_outside_sync_set(snapshot, name) || snapshot.last_writer() == Some(name) {
         return Err(in_service());
     }
 

@@ -226,7 +226,7 @@ impl Controller {
             try_rule!(Rule::RaiseAckCount, unmanaged::raise_ack_count(ctx, &local.unmanaged));
         }
         if let State::Replica(replica) = state
-            && !non_sync::is_local_outside(ctx)
+            && !non_sync::is_local_outside_sync_set(ctx)
         {
             try_rule!(
                 Rule::ProbePrimaryWithoutSession,

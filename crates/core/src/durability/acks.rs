@@ -48,7 +48,7 @@ fn required_change(ctx: &Context<'_>) -> Option<bool> {
     // A replica with another source gets its setting when it changes its source to the primary. A non-sync replica is
     // handled here whatever its source, because in a cascade it may never make that change. That exception does not
     // cover an unexpected server, which may be somebody else's replica.
-    let is_non_sync = non_sync::is_local_outside(ctx) && ctx.unexpected_uuid().is_none();
+    let is_non_sync = non_sync::is_local_outside_sync_set(ctx) && ctx.unexpected_uuid().is_none();
     let source_is_primary = ctx.channel().is_some_and(|channel| channel.source == master.address);
     if !source_is_primary && !is_non_sync {
         return None;

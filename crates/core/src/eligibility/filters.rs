@@ -39,7 +39,7 @@ pub(crate) fn to_record(topology: &Topology, ctx: &Context<'_>) -> Vec<String> {
     let all_members_agree = topology
         .members
         .keys()
-        .filter(|name| *name != ctx.me() && !non_sync::is_outside(&ctx.view.snapshot, name))
+        .filter(|name| *name != ctx.me() && !non_sync::is_outside_sync_set(&ctx.view.snapshot, name))
         .all(|name| ctx.server_of(name).is_some_and(|server| server.filters == local));
 
     if all_members_agree {

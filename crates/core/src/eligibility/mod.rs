@@ -1,7 +1,6 @@
 //! Which servers may vote and be promoted, and whether a promotion is allowed now. To add a rule, see [`problems`].
 
 pub mod candidates;
-pub mod feeders;
 pub mod filters;
 pub mod no_ops;
 pub mod non_sync;
@@ -11,3 +10,4 @@ mod progress;
 pub(crate) mod rehearsals;
 pub mod requirements;
 pub(crate) mod stalls;
+pub mod upstream_replicas;

@@ -44,12 +44,12 @@ pub(crate) fn cause(snapshot: &ClusterSnapshot, name: &str) -> &'static str {
 }
 
 /// Returns whether a member is non-sync and has left the sync set.
-pub fn is_outside(snapshot: &ClusterSnapshot, name: &str) -> bool {
+pub fn is_outside_sync_set(snapshot: &ClusterSnapshot, name: &str) -> bool {
     is_configured(snapshot, name) && !is_listed(snapshot, name)
 }
 
-/// Like [`is_outside`] for the local server.
-pub(crate) fn is_local_outside(ctx: &Context<'_>) -> bool {
+/// Like [`is_outside_sync_set`] for the local server.
+pub(crate) fn is_local_outside_sync_set(ctx: &Context<'_>) -> bool {
     is_local(ctx) && !is_listed(&ctx.view.snapshot, ctx.me())
 }
 
@@ -89,7 +89,7 @@ pub(crate) fn why_commits_would_block(ctx: &Context<'_>, topology: &Topology, to
     let snapshot = &ctx.view.snapshot;
     let durability = &topology.durability;
     let primary = topology.primary.as_deref()?;
-    if !is_outside(snapshot, primary) {
+    if !is_outside_sync_set(snapshot, primary) {
         return None;
     }
 
@@ -102,7 +102,7 @@ pub(crate) fn why_commits_would_block(ctx: &Context<'_>, topology: &Topology, to
     let replicas = topology
         .members
         .keys()
-        .filter(|name| *name != to && !is_outside(snapshot, name))
+        .filter(|name| *name != to && !is_outside_sync_set(snapshot, name))
         .filter(|name| ctx.server_of(name).is_some_and(|server| server.healthy))
         .count();
     if durability.is_enough(replicas) {

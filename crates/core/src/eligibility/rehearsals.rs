@@ -107,7 +107,7 @@ pub(crate) fn allowed_replicas<'a>(snapshot: &'a ClusterSnapshot, source: &str) 
     topology
         .members
         .keys()
-        .filter(|name| *name != source && !non_sync::is_outside(snapshot, name))
+        .filter(|name| *name != source && !non_sync::is_outside_sync_set(snapshot, name))
         .filter_map(|name| snapshot.agents.get(name))
         .map(|node| &node.record)
         .collect()

@@ -93,7 +93,7 @@ fn describe_ready(ctx: &Context<'_>, lost: Option<u64>) -> Message {
 /// Describes what a failover would lose. `lost` is the estimated number of transactions, or `None` if it is unknown.
 fn describe_loss(ctx: &Context<'_>, lost: Option<u64>) -> String {
     if ctx.standby().is_some() {
-        return "it would lead the standby, and stay read-only".to_owned();
+        return "it would be the standby leader, and stay read-only".to_owned();
     }
 
     match lost {

@@ -36,7 +36,7 @@
 use super::errant;
 use super::gate::{self, Donor};
 use crate::context::Context;
-use crate::eligibility::{candidates, feeders, problems};
+use crate::eligibility::{candidates, problems, upstream_replicas};
 use crate::fencing::replaced;
 use crate::model::action::MysqlAction;
 use crate::model::facts::{IoThread, ServerFacts};
@@ -423,7 +423,7 @@ pub fn donor(ctx: &Context<'_>, from: Option<&str>, avoid: Option<&str>) -> Resu
 /// address `avoid` comes last. Returns `None` if no server is known.
 fn seed_donor(ctx: &Context<'_>, avoid: Option<&str>) -> Option<Donor> {
     let remote = &ctx.view.server.remote;
-    let servers = feeders::replicas(&remote.cluster)
+    let servers = upstream_replicas::replicas(&remote.cluster)
         .into_iter()
         .chain(remote.head.clone());
     let server = servers.min_by_key(|server| avoid == Some(&server.address))?;

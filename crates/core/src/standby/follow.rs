@@ -193,7 +193,7 @@ pub fn following(topology: &Topology, mut link: Link, data: Data, seed: &str, no
         let is_same_source = old_link.id == link.id || old_link.remote == link.remote;
         if is_same_source {
             link.unverified = old_link.unverified.clone();
-            link.feeders = old_link.feeders.clone();
+            link.upstreams = old_link.upstreams.clone();
             next.verification = topology.verification.clone();
         }
     }

@@ -118,7 +118,7 @@ pub(crate) fn of_standby(ctx: &Context<'_>, link: &Link) -> LinkReport {
         return report.clone();
     }
 
-    let problem = Message::new(format!("{} has no working leader", link.remote));
+    let problem = Message::new(format!("{} has no working standby leader", link.remote));
     LinkReport::broken(problem.with_hint("run 'status' there"))
 }
 
@@ -142,7 +142,7 @@ pub(crate) fn problem(ctx: &Context<'_>, link: &Link) -> Option<Message> {
     let has_offered_writes = link.final_set.is_some();
     if has_offered_writes && ctx.now.since(ctx.topology()?.first_seen) > MAX_REPORT_AGE {
         let text = format!("no cluster is active: {name} has not taken over after the site switchover");
-        let hint = "it does once its leader has caught up; if it is lost, run 'mysql-ha-agent standby promote \
+        let hint = "wait for its standby leader; if that site is lost, run 'mysql-ha-agent standby promote \
                     --allow-data-loss' on the former source";
         return Some(Message::new(text).with_hint(hint));
     }
@@ -189,7 +189,7 @@ fn describe_error(channel: &Channel) -> Option<Message> {
     const CLONE: &str = "run 'mysql-ha-agent standby follow --clone' on the standby, which replaces its data";
 
     if !channel.sql_running && !channel.sql_error.is_empty() {
-        let hint = format!("fix the cause and run START REPLICA on the leader, or {CLONE}");
+        let hint = format!("fix the cause and run START REPLICA on the standby leader, or {CLONE}");
         return Some(Message::new(&channel.sql_error).with_hint(hint));
     }
 
@@ -215,7 +215,7 @@ fn describe_error(channel: &Channel) -> Option<Message> {
 /// Returns why the standby leader must not take over, although it may have every GTID. `None` if no reason is known.
 pub(super) fn ineligible(ctx: &Context<'_>) -> Option<Message> {
     let Some(server) = ctx.server_of(ctx.me()) else {
-        return Some("the leader has not reported yet".into());
+        return Some("the standby leader has not reported yet".into());
     };
     let topology = &ctx.topology()?.record;
     let subject = format!("{} cannot be promoted", ctx.me());
@@ -231,7 +231,7 @@ pub(super) fn ineligible(ctx: &Context<'_>) -> Option<Message> {
         return Some(why.clone().context(subject));
     }
 
-    trust::doubt(topology, ctx.me())
+    trust::unverified_data(topology, ctx.me())
 }
 
 /// Returns why a standby whose link has no problem could not take over without a long wait.
@@ -250,7 +250,7 @@ fn obstacle(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> Option<Mes
     };
     let facts = match ctx.facts() {
         Some(facts) if ctx.healthy() && upstream::is_connected(ctx) => facts,
-        _ => return Some(format!("the leader is not connected to {name}").into()),
+        _ => return Some(format!("the standby leader is not connected to {name}").into()),
     };
 
     if let Some(obstacle) = obstacle_on_source(remote, link, facts) {
@@ -318,6 +318,6 @@ fn describe_lag(facts: &ServerFacts, lag: Duration) -> Message {
         return Message::new(behind);
     }
 
-    Message::new(format!("{behind}, in the leader's applier"))
+    Message::new(format!("{behind}, in the standby leader's applier"))
         .with_hint("look for a lock or a long statement in its SHOW PROCESSLIST")
 }

@@ -3,14 +3,14 @@
 //! They do only if every *upstream* has passed on all transactions unchanged. An upstream is a server through which
 //! transactions reach the standby's members: the standby leader, and the server that it replicates from, which is
 //! usually an upstream replica at the source. A defect shows only in a later report of that server's agent, so
-//! `link.feeders` lists each upstream until such a report has cleared it.
+//! `link.upstreams` lists each upstream until such a report has cleared it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::upstream;
 use crate::context::Context;
-use crate::eligibility::feeders;
+use crate::eligibility::upstream_replicas;
 use crate::model::action::MysqlKind;
 use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
@@ -23,7 +23,7 @@ use crate::verification::{self, unverified};
 
 /// Returns why the standby's data may not be the source's: a member was found to differ, or the data of the standby
 /// leader is unverified. `None` if neither applies, or if the cluster is not a standby.
-pub fn doubt(topology: &Topology, leader: &str) -> Option<Message> {
+pub fn unverified_data(topology: &Topology, leader: &str) -> Option<Message> {
     topology.standby()?;
 
     for name in topology.members.keys() {
@@ -42,7 +42,7 @@ pub fn doubt(topology: &Topology, leader: &str) -> Option<Message> {
 ///
 /// Returns `None` if nothing changes, if the cluster is not a standby, or until both the local server and the source
 /// have been read.
-pub(crate) fn tracked(ctx: &Context<'_>, topology: &Topology) -> Option<Topology> {
+pub(crate) fn track_upstreams(ctx: &Context<'_>, topology: &Topology) -> Option<Topology> {
     let facts = ctx.facts()?;
     let mut link = topology.link.clone()?;
     if !link.standby || ctx.view.server.remote.read_at.is_none() {
@@ -52,7 +52,7 @@ pub(crate) fn tracked(ctx: &Context<'_>, topology: &Topology) -> Option<Topology
     // An upstream leaves the list only if it is clean, or if the data becomes unverified.
     let mut upstreams = BTreeSet::new();
     let mut unverified_because = None;
-    for uuid in &link.feeders {
+    for uuid in &link.upstreams {
         match assess(ctx, topology, uuid) {
             Assessment::Clean => {}
             Assessment::AwaitingReport => {
@@ -76,7 +76,7 @@ pub(crate) fn tracked(ctx: &Context<'_>, topology: &Topology) -> Option<Topology
     if !facts.server_uuid.is_empty() {
         upstreams.insert(facts.server_uuid.clone());
     }
-    link.feeders = upstreams;
+    link.upstreams = upstreams;
 
     // No upstream can pass on what the source's primary has not logged.
     if source_may_have_unlogged_writes(ctx) {
@@ -113,7 +113,7 @@ fn assess(ctx: &Context<'_>, topology: &Topology, uuid: &str) -> Assessment {
     };
 
     let agent = &report.agent.record;
-    if let Some(defect) = feeders::defect(report.topology, agent) {
+    if let Some(defect) = upstream_replicas::defect(report.topology, agent) {
         let member = agent.name.clone();
         return Assessment::Faulty(Unverified::FaultyUpstream { member, defect });
     }
@@ -201,10 +201,10 @@ fn source_may_have_unlogged_writes(ctx: &Context<'_>) -> bool {
 
 /// Returns why one of the standby's upstreams may not have passed on all of `final_set`, or `None` if there is no such
 /// upstream. The active side calls this before it hands over the writes.
-pub(crate) fn unproven_feeder(ctx: &Context<'_>, final_set: &GtidSet) -> Option<String> {
+pub(crate) fn unproven_upstream(ctx: &Context<'_>, final_set: &GtidSet) -> Option<String> {
     let standby_link = ctx.view.server.remote.link.as_ref()?;
     standby_link
-        .feeders
+        .upstreams
         .iter()
         .find_map(|uuid| match find_report(ctx, uuid) {
             Some(report) => why_report_is_no_proof(&report, final_set),
@@ -222,14 +222,14 @@ fn why_report_is_no_proof(report: &UpstreamReport<'_>, final_set: &GtidSet) -> O
         return None;
     }
 
-    if let Some(defect) = feeders::defect(report.topology, agent) {
-        return Some(format!("{name}, which feeds the standby, {defect}"));
+    if let Some(defect) = upstream_replicas::defect(report.topology, agent) {
+        return Some(format!("{name}, the standby's upstream replica, {defect}"));
     }
 
     // A defect shows only in a report that covers those transactions.
     if !server.executed.contains(final_set) {
         return Some(format!(
-            "{name}, which feeds the standby, has not reported the last transactions"
+            "{name}, the standby's upstream replica, has not reported the last transactions"
         ));
     }
     None
@@ -244,5 +244,5 @@ fn describe_newly_silent(ctx: &Context<'_>, uuid: &str) -> Option<String> {
     if member.state != MemberState::Read {
         return None;
     }
-    Some(format!("{name}, which feeds the standby, is silent"))
+    Some(format!("{name}, the standby's upstream replica, is silent"))
 }

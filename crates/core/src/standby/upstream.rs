@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::context::Context;
 use crate::decision::Outcome;
-use crate::eligibility::{feeders, policy};
+use crate::eligibility::{policy, upstream_replicas};
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::facts::{Channel, IoThread, ServerFacts, has_data_conflict};
 use crate::model::gtid::GtidSet;
@@ -155,7 +155,7 @@ fn choose_upstream_replica(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Rem
     let cannot_connect = had_time_to_connect && channel.is_some_and(|channel| channel.io == IoThread::Connecting);
 
     let mut first_alternative = None;
-    for replica in feeders::replicas(&ctx.view.server.remote.cluster) {
+    for replica in upstream_replicas::replicas(&ctx.view.server.remote.cluster) {
         let Some(lag) = replica.lag else { continue };
         let has_needed_logs = received.contains(&replica.purged);
         if !has_needed_logs {

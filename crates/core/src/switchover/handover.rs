@@ -68,7 +68,7 @@ pub(super) fn standby_caught_up(
     {
         return Err(obstacle);
     }
-    if let Some(why) = trust::unproven_feeder(ctx, &final_set) {
+    if let Some(why) = trust::unproven_upstream(ctx, &final_set) {
         return Err(Message::new(why));
     }
     Ok(StandbyCaughtUp { final_set })

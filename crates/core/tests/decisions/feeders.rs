@@ -266,7 +266,7 @@ fn a_report_from_before_the_leader_knows_its_source_does_not_clear_a_former_feed
 
     for change in [is_changing_its_source, has_just_started] {
         let mut world = fed().with(|w| connect(w, "db9")).with(change).with(settle);
-        assert!(world.topology().link.as_ref().unwrap().feeders.contains(&uuid("db8")));
+        assert!(world.topology().link.as_ref().unwrap().upstreams.contains(&uuid("db8")));
     }
 }
 
@@ -283,7 +283,7 @@ fn a_dead_feeder_casts_no_doubt_unless_it_is_replaced() {
 
 #[test]
 fn a_former_leader_has_fed_the_other_members() {
-    let mut world = fed().with(|w| w.topology().link.as_mut().unwrap().feeders.extend([uuid("db2")]));
+    let mut world = fed().with(|w| w.topology().link.as_mut().unwrap().upstreams.extend([uuid("db2")]));
     world.agent("db2").ineligible = vec![Ineligibility::new(IneligibleKind::Filters, "why")];
     let why = obstacle(&mut world);
     assert!(why.contains("db2") && why.contains("verify"), "{why}");

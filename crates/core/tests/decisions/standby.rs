@@ -61,7 +61,7 @@ pub(crate) fn leader() -> World {
         w.topology()
             .link
             .iter_mut()
-            .for_each(|link| link.feeders = [uuid("db1"), uuid("db9")].into());
+            .for_each(|link| link.upstreams = [uuid("db1"), uuid("db9")].into());
         w.restart_with(|state| state.writable_incarnation = None);
         (w.facts().read_only, w.facts().super_read_only, w.facts().channel) = (true, true, Some(channel));
         (w.channel().source, w.channel().source_uuid) = (address("db9"), uuid("db9"));

@@ -89,8 +89,8 @@ pub struct Link {
     pub unverified: Option<Unverified>,
     /// The `server_uuid` of each server, on either side, that has passed transactions on to a standby's members and has
     /// not reported a healthy state since.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub feeders: BTreeSet<String>,
+    #[serde(rename = "feeders", default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub upstreams: BTreeSet<String>,
     /// `standby override`: writes may be enabled once without an answer from the standby.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub overridden: bool,

@@ -74,8 +74,12 @@ impl fmt::Display for Unverified {
             Self::OriginUnrecorded => f.write_str("an older agent has not recorded its origin"),
             Self::NotCloned => f.write_str("it is not a clone"),
             Self::CloneAbandoned => f.write_str("its clone was given up"),
-            Self::FaultyUpstream { member, defect } => write!(f, "{member} {defect} while it fed the standby"),
-            Self::UpstreamReplaced => f.write_str("a server that fed it was replaced unchecked"),
+            Self::FaultyUpstream { member, defect } => {
+                write!(f, "{member} {defect} while the standby replicated from it")
+            }
+            Self::UpstreamReplaced => {
+                f.write_str("it replicated from a server that was replaced before its data could be checked")
+            }
             Self::UnloggedWritesOnSource => {
                 f.write_str("a session on the source turned off sql_log_bin (verify the source first)")
             }
@@ -130,7 +134,7 @@ mod tests {
     use super::{Unverified, UpstreamDefect};
 
     #[test]
-    fn each_cause_is_stored_as_the_sentence_of_older_agents() {
+    fn each_cause_is_stored_as_a_sentence() {
         let faulty = |defect| Unverified::FaultyUpstream {
             member: "db2".into(),
             defect,
@@ -144,19 +148,19 @@ mod tests {
             (Unverified::CloneAbandoned, "its clone was given up"),
             (
                 faulty(UpstreamDefect::RowsDiffer),
-                "db2 was found to differ while it fed the standby",
+                "db2 was found to differ while the standby replicated from it",
             ),
             (
                 faulty(UpstreamDefect::ErrantTransactions),
-                "db2 had errant transactions while it fed the standby",
+                "db2 had errant transactions while the standby replicated from it",
             ),
             (
                 faulty(UpstreamDefect::MissingTransactions),
-                "db2 may have left out transactions while it fed the standby",
+                "db2 may have left out transactions while the standby replicated from it",
             ),
             (
                 Unverified::UpstreamReplaced,
-                "a server that fed it was replaced unchecked",
+                "it replicated from a server that was replaced before its data could be checked",
             ),
             (
                 Unverified::UnloggedWritesOnSource,

@@ -282,7 +282,10 @@ fn vote_ops(candidate: Candidate<'_>, election: &Election) -> Vec<Op> {
 /// that are only in our relay log. Applying receives nothing new, so the vote stays valid.
 fn await_leader(candidate: Candidate<'_>, election: &Election, leader: Option<&Vote>) -> Outcome {
     let outcome = if let Some(leader) = leader {
-        wait(Reason::AnotherLeads, format!("{} leads the election", leader.name))
+        wait(
+            Reason::AnotherLeads,
+            format!("{} is the first candidate in the election", leader.name),
+        )
     } else if let Some(why) = candidates::deprioritized(candidate.ctx, &candidate.local.eligibility) {
         let text = why.context("no eligible candidate; this server cannot be promoted");
         wait(Reason::NotTrusted, text)

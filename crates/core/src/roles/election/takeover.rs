@@ -240,7 +240,7 @@ fn is_suspicion_shared(ctx: &Context<'_>, topology: &Topology, lease: &Versioned
     let voting_replicas = topology
         .members
         .keys()
-        .filter(|name| *name != primary && !non_sync::is_outside(&ctx.view.snapshot, name))
+        .filter(|name| *name != primary && !non_sync::is_outside_sync_set(&ctx.view.snapshot, name))
         .count();
     if voting_replicas <= 1 {
         return true;

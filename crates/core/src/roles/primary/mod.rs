@@ -1,9 +1,9 @@
 //! The roles of the agent that holds `master` and the lease.
 
-mod leader;
 mod old_primary;
 pub(crate) mod promotion;
 mod read_only;
+mod standby_leader;
 mod steady;
 mod step_down;
 mod writes;
@@ -45,7 +45,7 @@ impl Primary {
     /// GTID history, and the end of a switchover ([`switchover::is_exclusive`]).
     pub(crate) fn step(&mut self, ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) -> Ruling {
         if let Some(link) = ctx.standby() {
-            return leader::step(ctx, &mut self.sync, local, term, link);
+            return standby_leader::step(ctx, &mut self.sync, local, term, link);
         }
 
         match self.procedure(ctx, local, term) {

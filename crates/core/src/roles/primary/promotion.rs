@@ -244,7 +244,7 @@ fn give_up(ctx: &Context<'_>, topology: &Versioned<Topology>, why: &Message) -> 
 /// Publishes this server as the standby leader. The server stays read-only, but its lease must first record
 /// `writes_enabled`, as a primary's does.
 fn lead_standby(ctx: &Context<'_>, local: &mut LocalState, fenced: &OldPrimaryFenced<'_>) -> Outcome {
-    let mut outcome = Outcome::wait(Role::Replica, Reason::Standby, "becoming the leader of the standby").urgent();
+    let mut outcome = Outcome::wait(Role::Replica, Reason::Standby, "becoming the standby leader").urgent();
     outcome.enables_writes = true;
     if !ctx.leased() || !ctx.healthy() {
         return outcome;

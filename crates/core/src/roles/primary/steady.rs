@@ -231,7 +231,7 @@ fn next_topology(
     if let Some(next) = sides::maintained(ctx, current) {
         return Some(next);
     }
-    trust::tracked(ctx, current)
+    trust::track_upstreams(ctx, current)
 }
 
 /// Returns checks that each new member's agent is still registered. A stale snapshot could re-add one that just left.

@@ -170,7 +170,7 @@ fn obstacle(ctx: &Context<'_>, topology: &Topology, source: &str) -> Option<Mess
     });
     let source_has = |problem| ctx.agent(source).is_some_and(|agent| problems::has(agent, problem));
 
-    let why = if !non_sync::is_local_outside(ctx) {
+    let why = if !non_sync::is_local_outside_sync_set(ctx) {
         "this server is still in the sync set"
     } else if is_switchover_target {
         "this server is the target of a switchover"

@@ -113,7 +113,7 @@ fn run_phase(server: Available<'_>, replica: &mut Replica, local: &mut LocalStat
 /// Prepares a voter for the loss of the primary, in every phase. A ruling suspends the phase: a check needs the MySQL
 /// executor at once, and nothing may restart an IO thread that was stopped early.
 fn watch_primary(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState) -> Option<Ruling> {
-    if non_sync::is_local_outside(ctx) {
+    if non_sync::is_local_outside_sync_set(ctx) {
         return None;
     }
 

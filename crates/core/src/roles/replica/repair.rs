@@ -120,7 +120,7 @@ fn retry_for(ctx: &Context<'_>, replica: &Replica, local: &LocalState, kind: Rep
 pub(super) fn maintenance_hold<'a>(server: Available<'a>, local: &LocalState) -> Option<&'a Maintenance> {
     let ctx = server.ctx;
     let entry = ctx.view.snapshot.planned_maintenance(ctx.me())?;
-    if !non_sync::is_local_outside(ctx) || ctx.view.server.rejoin.is_some() || local.may_still_commit(ctx) {
+    if !non_sync::is_local_outside_sync_set(ctx) || ctx.view.server.rejoin.is_some() || local.may_still_commit(ctx) {
         return None;
     }
     if needs_source_despite_maintenance(server, local) {
@@ -183,7 +183,7 @@ pub(super) fn backup_hold(server: Available<'_>) -> Option<Message> {
     let backup = problems::stopped_for_backup(ctx)?;
 
     let commits_need_us = server.topology.durability.has_sync_set()
-        && !non_sync::is_local_outside(ctx)
+        && !non_sync::is_local_outside_sync_set(ctx)
         && !others_will_attach(ctx, &server.upstream.primary.name);
     if commits_need_us && !server.is_receiving() {
         return None;

@@ -252,7 +252,7 @@ fn connect_to_target(
 /// Returns whether this server may replicate from the target of `handover` before the target is promoted.
 fn may_connect_early(ctx: &Context<'_>, facts: &ServerFacts, handover: &Handover) -> bool {
     // No commit waits for a non-sync replica, and a cascade keeps its source.
-    if non_sync::is_local_outside(ctx) {
+    if non_sync::is_local_outside_sync_set(ctx) {
         return false;
     }
 

@@ -83,7 +83,7 @@ fn procedure(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>, link: &L
 
     try_rule!(Rule::Detach, history::detach_self(ctx, &mut local.history));
     if ctx.is_detached() {
-        let text = "the GTID history was reset or edited; giving up the lead";
+        let text = "the GTID history was reset or edited; stepping down as the standby leader";
         try_rule!(Rule::Detach, step_down::release(ctx, term, Reason::Diverged, text));
     }
 
