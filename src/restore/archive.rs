@@ -25,17 +25,14 @@ pub(super) struct Archive {
 
 /// The name of the file until it is complete.
 const UNFINISHED: &str = "unfinished";
+/// The number of transactions between two progress reports.
+const PROGRESS_INTERVAL: u64 = 1000;
 
 impl Archive {
     /// Starts an archive of everything that is not in `kept`.
     pub(super) fn create(directory: &Path, kept: &GtidSet) -> Result<Self, RestoreError> {
-        let create = || {
-            private::create_dir(directory)?;
-            let mut file = BufWriter::new(private::create_new(&directory.join(UNFINISHED))?);
-            file.write_all(&MAGIC)?;
-            Ok(file)
-        };
-        let file = create().map_err(|error| cannot_write(directory, &error))?;
+        let file = create_unfinished(directory).map_err(|error| cannot_write(directory, &error))?;
+
         Ok(Self {
             directory: directory.to_owned(),
             file,
@@ -44,7 +41,10 @@ impl Archive {
         })
     }
 
-    /// Adds what the logs of `source` have from `start` on, or else from where they are new. Returns where to go on.
+    /// Durably appends the transactions in the logs of `source` that are not yet covered. Returns the position at
+    /// which a later call can resume.
+    ///
+    /// Without a `start`, it looks up where the uncovered transactions begin.
     pub(super) async fn extend(
         &mut self,
         source: &Source,
@@ -57,17 +57,17 @@ impl Archive {
         };
         let mut reader = source.logs.read(&start).await?;
 
-        let mut is_new = false;
+        let mut is_in_new_transaction = false;
         let mut count = 0_u64;
         while let Some(entry) = reader.next().await? {
             if let Part::Start(transaction) = &entry.part {
-                is_new = !self.covered.contains(&transaction.gtid);
-                if is_new {
+                is_in_new_transaction = !self.covered.contains(&transaction.gtid);
+                if is_in_new_transaction {
                     self.reserve(transaction.bytes)?;
                     self.covered = self.covered.union(&transaction.gtid);
                 }
 
-                if count.is_multiple_of(1000) {
+                if count.is_multiple_of(PROGRESS_INTERVAL) {
                     let left = source.logs.executed.subtract(&self.covered).count();
                     reporter.progress(&format!("saving the later transactions: {left} to go"));
                 }
@@ -76,7 +76,7 @@ impl Archive {
 
             let is_wanted = match entry.part {
                 Part::FileHeader => true,
-                Part::Start(_) | Part::Body => is_new,
+                Part::Start(_) | Part::Body => is_in_new_transaction,
                 Part::Unpacked => false,
             };
             if is_wanted {
@@ -91,27 +91,20 @@ impl Archive {
         Ok(reader.position())
     }
 
+    /// Deducts `bytes` from the disk space budget, or fails if they exceed it.
     fn reserve(&mut self, bytes: u64) -> Result<(), RestoreError> {
-        let too_large = || {
-            cannot_write(
-                &self.directory,
-                &io::Error::other("they need over half of the free space"),
-            )
-        };
-        self.budget = self.budget.checked_sub(bytes).ok_or_else(too_large)?;
+        if bytes > self.budget {
+            let error = io::Error::other("they need over half of the free space");
+            return Err(cannot_write(&self.directory, &error));
+        }
+
+        self.budget -= bytes;
         Ok(())
     }
 
     /// Gives the file its final name, which is in the same directory.
     pub(super) fn complete(self, path: &Path) -> Result<(), RestoreError> {
-        let rename = || {
-            fs::rename(self.directory.join(UNFINISHED), path)?;
-            self.directory
-                .ancestors()
-                .take(2)
-                .try_for_each(|directory| File::open(directory)?.sync_all())
-        };
-        rename().map_err(|error| cannot_write(&self.directory, &error))
+        rename_unfinished(&self.directory, path).map_err(|error| cannot_write(&self.directory, &error))
     }
 }
 
@@ -119,6 +112,27 @@ impl Drop for Archive {
     fn drop(&mut self) {
         let _ = fs::remove_file(self.directory.join(UNFINISHED));
     }
+}
+
+/// Creates an empty binary log in `directory`, under the temporary name.
+fn create_unfinished(directory: &Path) -> io::Result<BufWriter<File>> {
+    private::create_dir(directory)?;
+
+    let mut file = BufWriter::new(private::create_new(&directory.join(UNFINISHED))?);
+    file.write_all(&MAGIC)?;
+    Ok(file)
+}
+
+/// Durably renames the unfinished file in `directory` to `path`.
+fn rename_unfinished(directory: &Path, path: &Path) -> io::Result<()> {
+    fs::rename(directory.join(UNFINISHED), path)?;
+    File::open(directory)?.sync_all()?;
+
+    // The directory itself may be new.
+    if let Some(parent) = directory.parent() {
+        File::open(parent)?.sync_all()?;
+    }
+    Ok(())
 }
 
 fn cannot_write(directory: &Path, error: &io::Error) -> RestoreError {

@@ -9,7 +9,7 @@ use crate::mysql::admin::restored::AdminLogin;
 use crate::mysql::connection::{Location, Target};
 use crate::mysql::sessions::unlogged::DISABLE_LOGGING;
 
-/// Tables must get the definitions that they had, whatever the server now wants of new ones.
+/// The session settings for a load. Tables must keep their definitions, whatever the server now requires of new ones.
 const SESSION: &str = "sql_require_primary_key=OFF, autocommit=ON /*!80030 , sql_generate_invisible_primary_key=OFF */";
 
 /// Proves that the client works, and reaches the server with this UUID.
@@ -46,24 +46,28 @@ pub(super) fn load(
     let mut child = command.spawn().map_err(cannot_run)?;
 
     let mut input = BufWriter::new(child.stdin.take().expect("stdin is a pipe"));
-    let mut is_in_accounts = false;
+    let mut is_in_mysql_schema = false;
     let sent = dump.read(progress, |line| {
-        if is_in_accounts && line.starts_with(b"USE `") {
-            writeln!(input, "{};", login.store_password()).map_err(cannot_run)?;
-        }
-        if line.starts_with(b"USE `") {
-            is_in_accounts = line.starts_with(b"USE `mysql`;");
+        let changes_schema = line.starts_with(b"USE `");
+        if changes_schema {
+            // When the dump leaves the `mysql` schema, the old accounts have just been loaded.
+            if is_in_mysql_schema {
+                writeln!(input, "{};", login.store_password()).map_err(cannot_run)?;
+            }
+            is_in_mysql_schema = line.starts_with(b"USE `mysql`;");
         }
         input.write_all(line).map_err(cannot_run)
     });
     let flushed = input.flush().map_err(cannot_run);
     drop(input);
 
-    // The client's own error explains a broken pipe.
-    check_exit(&child.wait_with_output().map_err(cannot_run)?)?;
+    // Report the client's own error first, because it explains a broken pipe.
+    let output = child.wait_with_output().map_err(cannot_run)?;
+    check_exit(&output)?;
     sent.and(flushed)
 }
 
+/// Builds a `mysql` command that logs in as `admin`, with binary logging disabled.
 fn command(admin: &Target) -> Command {
     let mut command = Command::new("mysql");
     // `--binary-mode` also disables the client's commands, such as `system`.
@@ -76,6 +80,7 @@ fn command(admin: &Target) -> Command {
         "--max-allowed-packet=1G",
     ]);
     command.arg(format!("--init-command={DISABLE_LOGGING}, {SESSION}"));
+
     command.arg(format!("--user={}", admin.user()));
     match admin.location() {
         Location::Socket(path) => command
@@ -102,7 +107,7 @@ fn check_exit(output: &Output) -> Result<(), RestoreError> {
         output.status,
         stderr.trim()
     );
-    Err(RestoreError::obstacle(problem, ""))
+    Err(RestoreError::Obstacle(problem.into()))
 }
 
 fn cannot_run(error: io::Error) -> RestoreError {

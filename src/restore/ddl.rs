@@ -8,7 +8,7 @@ use crate::mysql::restore::objects::Object;
 
 /// The keywords of objects in a schema.
 pub(super) const KINDS: [&str; 6] = ["TABLE", "VIEW", "PROCEDURE", "FUNCTION", "TRIGGER", "EVENT"];
-/// These also end the options that follow `CREATE`.
+/// The other keywords that end the options after `CREATE`, such as `DEFINER`.
 const OTHER_KINDS: [&str; 8] = [
     "TABLESPACE",
     "USER",
@@ -33,6 +33,8 @@ pub(super) fn effects(statement: &Statement) -> Vec<Effect> {
     parse(&statement.text, &statement.schema, has_changed_something).unwrap_or_default()
 }
 
+/// Returns the effects of the SQL `text`, or `None` if it has none or is not understood. `schema` is the default
+/// schema, and `has_changed_something` says whether the log shows that the statement was not a no-op.
 fn parse(text: &str, schema: &str, has_changed_something: bool) -> Option<Vec<Effect>> {
     let mut tokens = Tokens {
         rest: split(text).into_iter().peekable(),
@@ -41,7 +43,7 @@ fn parse(text: &str, schema: &str, has_changed_something: bool) -> Option<Vec<Ef
     let operation = tokens.keyword(&["CREATE", "DROP", "RENAME", "ALTER"])?;
     let kind = tokens.skip_to(&[KINDS.as_slice(), &OTHER_KINDS].concat())?;
 
-    // MySQL logs these even if they do nothing.
+    // MySQL logs a statement with `IF [NOT] EXISTS` even if it does nothing.
     if tokens.keyword(&["IF"]).is_some() {
         tokens.skip_to(&["EXISTS"])?;
         if !has_changed_something || kind == "USER" {
@@ -49,31 +51,50 @@ fn parse(text: &str, schema: &str, has_changed_something: bool) -> Option<Vec<Ef
         }
     }
 
+    match (operation, kind) {
+        ("CREATE", _) => Some(vec![Effect::Creates(tokens.object(kind)?)]),
+        ("DROP", _) => parse_drops(&mut tokens, kind),
+        ("ALTER", "TABLE" | "EVENT") => {
+            let old = tokens.object(kind)?;
+            let new = tokens.new_name(kind)?;
+            Some(vec![Effect::Drops(old), Effect::Creates(new)])
+        }
+        ("RENAME", "TABLE" | "TABLES") => parse_renames(&mut tokens),
+        _ => None,
+    }
+}
+
+/// Parses the list `a, b, …` of a `DROP` statement. Returns `None` if it is malformed.
+fn parse_drops(tokens: &mut Tokens<'_>, kind: &str) -> Option<Vec<Effect>> {
     let mut effects = Vec::new();
     loop {
-        let object = tokens.object(kind)?;
-        match (operation, kind) {
-            ("CREATE", _) => return Some(vec![Effect::Creates(object)]),
-            ("DROP", _) => effects.push(Effect::Drops(object)),
-            ("ALTER", "TABLE" | "EVENT") => {
-                return Some(vec![Effect::Drops(object), Effect::Creates(tokens.new_name(kind)?)]);
-            }
-            ("RENAME", "TABLE" | "TABLES") => {
-                tokens.keyword(&["TO"])?;
-                let new = tokens.object(kind)?;
-                for kind in ["TABLE", "VIEW"] {
-                    effects.push(Effect::Drops(Object {
-                        kind: kind.to_owned(),
-                        ..object.clone()
-                    }));
-                    effects.push(Effect::Creates(Object {
-                        kind: kind.to_owned(),
-                        ..new.clone()
-                    }));
-                }
-            }
-            _ => return None,
+        effects.push(Effect::Drops(tokens.object(kind)?));
+        if tokens.keyword(&[","]).is_none() {
+            return Some(effects);
         }
+    }
+}
+
+/// Parses the list `a TO b, …` of a `RENAME TABLE` statement. Returns `None` if it is malformed.
+fn parse_renames(tokens: &mut Tokens<'_>) -> Option<Vec<Effect>> {
+    let mut effects = Vec::new();
+    loop {
+        let old = tokens.object("TABLE")?;
+        tokens.keyword(&["TO"])?;
+        let new = tokens.object("TABLE")?;
+
+        // The statement does not say whether it renames a table or a view.
+        for kind in ["TABLE", "VIEW"] {
+            effects.push(Effect::Drops(Object {
+                kind: kind.to_owned(),
+                ..old.clone()
+            }));
+            effects.push(Effect::Creates(Object {
+                kind: kind.to_owned(),
+                ..new.clone()
+            }));
+        }
+
         if tokens.keyword(&[","]).is_none() {
             return Some(effects);
         }
@@ -85,14 +106,20 @@ fn split(text: &str) -> Vec<String> {
     let mut tokens: Vec<Vec<u8>> = Vec::new();
     let mut is_in_word = false;
     for (token, bytes) in Lexer::new(text.as_bytes()) {
-        let is_word = token == Token::Word || (token == Token::Symbol && (bytes == b"$" || !bytes.is_ascii()));
-        match (token, tokens.last_mut()) {
-            (Token::Blank | Token::ExecutableStart | Token::ExecutableEnd, _) => {}
-            (_, Some(word)) if is_word && is_in_word => word.extend(bytes),
-            _ => tokens.push(bytes.to_vec()),
+        // The lexer reports `$` and non-ASCII bytes as symbols, but they can be part of an unquoted name.
+        let is_name_symbol = token == Token::Symbol && (bytes == b"$" || !bytes.is_ascii());
+        let is_word = token == Token::Word || is_name_symbol;
+        let is_skipped = matches!(token, Token::Blank | Token::ExecutableStart | Token::ExecutableEnd);
+
+        let continues_word = is_word && is_in_word;
+        if continues_word && let Some(word) = tokens.last_mut() {
+            word.extend(bytes);
+        } else if !is_skipped {
+            tokens.push(bytes.to_vec());
         }
         is_in_word = is_word;
     }
+
     tokens
         .iter()
         .map(|token| String::from_utf8_lossy(token).into_owned())
@@ -114,6 +141,7 @@ impl Tokens<'_> {
         Some(found)
     }
 
+    /// Takes the tokens up to and including the first of `keywords`, and returns that. `None` if there is none.
     fn skip_to(&mut self, keywords: &[&'static str]) -> Option<&'static str> {
         loop {
             if let Some(found) = self.keyword(keywords) {
@@ -123,6 +151,7 @@ impl Tokens<'_> {
         }
     }
 
+    /// Takes the next token, and returns it without quotes. `None` at the end of the statement.
     fn identifier(&mut self) -> Option<String> {
         let token = self.rest.next()?;
         for quote in ["`", "\"", "'"] {
@@ -135,22 +164,28 @@ impl Tokens<'_> {
 
     /// Reads `name` or `schema.name`.
     fn object(&mut self, kind: &str) -> Option<Object> {
-        let mut object = Object {
-            kind: kind.to_owned(),
-            schema: self.schema.to_owned(),
-            name: self.identifier()?,
-        };
-        if self.keyword(&["."]).is_some() {
-            object.schema = std::mem::replace(&mut object.name, self.identifier()?);
+        let mut schema = self.schema.to_owned();
+        let mut name = self.identifier()?;
+
+        let is_qualified = self.keyword(&["."]).is_some();
+        if is_qualified {
+            schema = name;
+            name = self.identifier()?;
         }
-        Some(object)
+
+        Some(Object {
+            kind: kind.to_owned(),
+            schema,
+            name,
+        })
     }
 
-    /// Reads the target of a `RENAME` clause.
+    /// Finds the `RENAME` clause that renames the object itself, and returns the new name. `None` if there is none.
     fn new_name(&mut self, kind: &str) -> Option<Object> {
         loop {
             self.skip_to(&["RENAME"])?;
-            if self.keyword(&["COLUMN", "INDEX", "KEY"]).is_none() {
+            let renames_a_part = self.keyword(&["COLUMN", "INDEX", "KEY"]).is_some();
+            if !renames_a_part {
                 self.keyword(&["TO", "AS"]);
                 return self.object(kind);
             }

@@ -15,8 +15,20 @@ use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::message::Message;
 
 const BUFFER_BYTES: usize = 1 << 20;
-/// Only the start of a line of rows matters.
+/// How much of an `INSERT` or `REPLACE` line is examined. The row data does not matter.
 const ROWS_PREFIX_BYTES: usize = 100;
+/// The beginnings of lines that must not be loaded into a member.
+const UNLOADABLE: [&str; 5] = [
+    "mysqldump: ",
+    "Warning: ",
+    "START SLAVE;",
+    "START REPLICA;",
+    "/*!40000 DROP DATABASE IF EXISTS `mysql`",
+];
+/// The beginnings of the statement that sets `gtid_purged`, which may be commented out.
+const GTID_STATEMENTS: [&str; 2] = ["SET @@GLOBAL.GTID_PURGED=", "/* SET @@GLOBAL.GTID_PURGED="];
+/// The beginnings of lines that define an object.
+const DEFINITIONS: [&str; 4] = ["CREATE ", "/*!50001 VIEW ", "/*!50003 CREATE", "/*!50106 CREATE"];
 
 #[derive(Debug, thiserror::Error)]
 #[error("{}", self.message())]
@@ -70,7 +82,7 @@ impl From<DumpError> for Message {
     }
 }
 
-/// A dump that is known to be whole.
+/// A dump that is known to be complete.
 pub(super) struct Dump {
     file: File,
     pub contents: Contents,
@@ -89,14 +101,15 @@ pub(super) struct Contents {
 }
 
 impl Contents {
-    /// Before 8.0.32, `--single-transaction` read the GTIDs without a lock (bug #105761). A log position needs one.
+    /// Returns whether the dump's GTIDs may not match its rows. Before 8.0.32, `--single-transaction` read them without
+    /// a lock (bug #105761). A dump with a log position is safe, because mysqldump takes a lock for that.
     pub(super) fn may_have_wrong_gtids(&self) -> bool {
         self.tool_version.is_some_and(|version| version < Version(8, 0, 32)) && !self.has_log_position
     }
 }
 
 impl Dump {
-    /// Reads the whole file. `progress` gets the percentage.
+    /// Reads the whole file, and checks that it is a complete dump of a whole server. `progress` gets the percentage.
     pub(super) fn check(path: &Path, progress: impl Fn(u64)) -> Result<Self, DumpError> {
         let cannot_open = |error| DumpError::Open {
             path: path.to_owned(),
@@ -116,35 +129,37 @@ impl Dump {
         })
     }
 
-    /// Passes each line of the SQL text to `visit`.
+    /// Passes each line of the SQL text to `visit`. Fails at the end if the file has changed since [`Self::check`].
     pub(super) fn read<E: From<DumpError>>(
         &self,
         progress: impl Fn(u64),
         visit: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        if read_lines(&self.file, progress, visit)? != self.checksum {
+        let checksum = read_lines(&self.file, progress, visit)?;
+        if checksum != self.checksum {
             return Err(DumpError::Changed.into());
         }
         Ok(())
     }
 }
 
-/// Returns the checksum of the lines.
+/// Passes each decompressed line of `file` to `visit`, and returns the CRC-32 of all lines.
 fn read_lines<E: From<DumpError>>(
     file: &File,
     progress: impl Fn(u64),
     mut visit: impl FnMut(&[u8]) -> Result<(), E>,
 ) -> Result<u32, E> {
-    let mut text = BufReader::with_capacity(BUFFER_BYTES, decompressed(file).map_err(DumpError::from)?);
+    let decoder = decompressed(file).map_err(DumpError::from)?;
+    let mut text = BufReader::with_capacity(BUFFER_BYTES, decoder);
     let mut hasher = crc32fast::Hasher::new();
     let mut line = Vec::new();
-    let mut unreported = BUFFER_BYTES;
+    let mut bytes_since_report = BUFFER_BYTES;
 
     while text.read_until(b'\n', &mut line).map_err(DumpError::from)? > 0 {
-        unreported += line.len();
-        if unreported >= BUFFER_BYTES {
+        bytes_since_report += line.len();
+        if bytes_since_report >= BUFFER_BYTES {
             progress(percent_read(file).unwrap_or(0));
-            unreported = 0;
+            bytes_since_report = 0;
         }
 
         hasher.update(&line);
@@ -158,11 +173,14 @@ fn percent_read(mut file: &File) -> io::Result<u64> {
     Ok(file.stream_position()? * 100 / file.metadata()?.len().max(1))
 }
 
+/// Returns a reader of the SQL text, from the start of `file`. The magic number determines the compression.
 fn decompressed(mut file: &File) -> io::Result<Box<dyn Read + '_>> {
     file.rewind()?;
     let mut raw = BufReader::new(file);
+
     Ok(match raw.fill_buf()? {
         [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(raw)),
+        // A zstd file begins with a data frame or a skippable frame.
         [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50, 0x2a, 0x4d, 0x18, ..] => Box::new(zstd::Decoder::with_buffer(raw)?),
         _ => Box::new(raw),
     })
@@ -173,15 +191,18 @@ fn decompressed(mut file: &File) -> io::Result<Box<dyn Read + '_>> {
 struct Scanner {
     contents: Contents,
     last_line: String,
+    /// The schema of the last `USE` statement.
     schema: String,
     /// The statement that sets `gtid_purged`, as far as it has been read. It has a line for each UUID.
     gtid_statement: String,
+    /// Whether the dump has rows of `mysql.user`.
     has_accounts: bool,
     creates_schemas: bool,
     drops_tables: bool,
 }
 
 impl Scanner {
+    /// Takes the next line of the dump. Fails if the line shows that the dump is unusable.
     fn read(&mut self, line: &[u8]) -> Result<(), DumpError> {
         let has_rows = line.starts_with(b"INSERT ") || line.starts_with(b"REPLACE ");
         let length = if has_rows {
@@ -191,51 +212,64 @@ impl Scanner {
         };
         let line = String::from_utf8_lossy(&line[..length]);
         let line = line.trim_end();
-        let begins = |starts: &[&str]| starts.iter().any(|start| line.starts_with(start));
-
         if line.is_empty() {
             return Ok(());
         }
-        if self.last_line.is_empty() && !begins(&["--", "/*"]) {
-            return Err(DumpError::NotADump);
-        }
-        if self.last_line == "--" && begins(&["-- WHERE: "]) {
-            return Err(DumpError::Partial);
-        }
-        if begins(&[
-            "mysqldump: ",
-            "Warning: ",
-            "START SLAVE;",
-            "START REPLICA;",
-            "/*!40000 DROP DATABASE IF EXISTS `mysql`",
-        ]) {
-            return Err(DumpError::Unloadable(line.to_owned()));
-        }
 
-        self.creates_schemas |= begins(&["CREATE DATABASE "]);
+        self.check_line(line)?;
+        self.creates_schemas |= line.starts_with("CREATE DATABASE ");
         self.drops_tables |= line == "DROP TABLE IF EXISTS `user`;";
 
-        let is_in_gtids = !self.gtid_statement.is_empty() && !self.gtid_statement.contains(';');
-        if is_in_gtids || begins(&["SET @@GLOBAL.GTID_PURGED=", "/* SET @@GLOBAL.GTID_PURGED="]) {
+        let continues_gtids = !self.gtid_statement.is_empty() && !self.gtid_statement.contains(';');
+        if continues_gtids || starts_with_any(line, &GTID_STATEMENTS) {
             self.gtid_statement.push_str(line);
         } else if has_rows {
             self.has_accounts |= self.schema == "mysql" && line.contains(" INTO `user` ");
-        } else if begins(&["CREATE ", "/*!50001 VIEW ", "/*!50003 CREATE", "/*!50106 CREATE"]) {
+        } else if starts_with_any(line, &DEFINITIONS) {
             self.read_definition(line);
-        } else if begins(&["CHANGE ", "-- CHANGE "]) {
-            self.contents.has_log_position = true;
-        } else if let Some(schema) = line.strip_prefix("USE ").filter(|name| name.starts_with('`')) {
-            self.schema = leading_identifier(schema);
-        } else if let Some(version) = line.strip_prefix("-- Server version\t") {
-            self.contents.server_version = Version::parse(version);
-        } else if let Some(version) = line.strip_prefix("-- MySQL dump 10.13  Distrib ") {
-            self.contents.tool_version = version.split(',').next().and_then(Version::parse);
+        } else {
+            self.read_metadata(line);
         }
 
         line.clone_into(&mut self.last_line);
         Ok(())
     }
 
+    /// Fails if `line` shows that the file is not a dump, lacks rows, or cannot be loaded.
+    fn check_line(&self, line: &str) -> Result<(), DumpError> {
+        let is_first_line = self.last_line.is_empty();
+        let is_comment = starts_with_any(line, &["--", "/*"]);
+        if is_first_line && !is_comment {
+            return Err(DumpError::NotADump);
+        }
+
+        let has_row_filter = self.last_line == "--" && line.starts_with("-- WHERE: ");
+        if has_row_filter {
+            return Err(DumpError::Partial);
+        }
+
+        if starts_with_any(line, &UNLOADABLE) {
+            return Err(DumpError::Unloadable(line.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Notes a log position, the current schema or a version, if `line` has one.
+    fn read_metadata(&mut self, line: &str) {
+        if starts_with_any(line, &["CHANGE ", "-- CHANGE "]) {
+            self.contents.has_log_position = true;
+        } else if let Some(schema) = line.strip_prefix("USE ")
+            && schema.starts_with('`')
+        {
+            self.schema = leading_identifier(schema);
+        } else if let Some(version) = line.strip_prefix("-- Server version\t") {
+            self.contents.server_version = Version::parse(version);
+        } else if let Some(version) = line.strip_prefix("-- MySQL dump 10.13  Distrib ") {
+            self.contents.tool_version = version.split(',').next().and_then(Version::parse);
+        }
+    }
+
+    /// Records the object that `line` defines. Its name follows a keyword such as `TABLE`.
     fn read_definition(&mut self, line: &str) {
         for kind in KINDS {
             if let Some((_, rest)) = line.split_once(&format!(" {kind} ")) {
@@ -249,10 +283,11 @@ impl Scanner {
         }
     }
 
+    /// Checks that no required part of the dump was missing, and returns what it contains.
     fn finish(mut self) -> Result<Contents, DumpError> {
-        // The second is the last line with --skip-comments.
+        // A dump that was taken with --skip-comments has the second ending.
         let endings = ["-- Dump completed", "/*!40111 SET SQL_NOTES=@OLD_SQL_NOTES */;"];
-        if !endings.iter().any(|ending| self.last_line.starts_with(ending)) {
+        if !starts_with_any(&self.last_line, &endings) {
             return Err(DumpError::Truncated);
         }
         if !self.has_accounts {
@@ -262,10 +297,15 @@ impl Scanner {
             return Err(DumpError::NoDefinitions);
         }
 
+        // The GTID set is the statement's last quoted string.
         let quoted = self.gtid_statement.rsplit('\'').nth(1).ok_or(DumpError::NoGtids)?;
         self.contents.gtids = quoted.trim_start_matches('+').parse().map_err(|_| DumpError::NoGtids)?;
         Ok(self.contents)
     }
+}
+
+fn starts_with_any(line: &str, prefixes: &[&str]) -> bool {
+    prefixes.iter().any(|prefix| line.starts_with(prefix))
 }
 
 #[cfg(test)]

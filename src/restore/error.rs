@@ -14,7 +14,7 @@ use mysql_ha_core::model::message::Message;
 pub(super) enum RestoreError {
     /// A check has not passed.
     Obstacle(Message),
-    /// The logs do not lead on from the server's data. Another attempt would end in the same way.
+    /// The binary logs do not fit the server's data. Another attempt would fail in the same way.
     Mismatch(Message),
     Dump(#[from] DumpError),
     Gate(#[from] GateError),
@@ -22,7 +22,7 @@ pub(super) enum RestoreError {
     Control(#[from] ControlError),
     Address(#[from] BadAddress),
     Store(#[from] StoreError),
-    /// The failure of another subcommand. Whether anything has changed is for us to say.
+    /// The failure of another subcommand. Its exit code does not account for what the restore has changed.
     Operation(#[from] SubcommandError),
 }
 
@@ -46,7 +46,7 @@ impl RestoreError {
         }
     }
 
-    /// Returns the result of a subcommand that has changed nothing.
+    /// Converts an error that occurred before the restore changed anything, and chooses its exit code.
     pub(super) fn before_changes(self) -> SubcommandError {
         match self {
             Self::Operation(error) => error,

@@ -1,5 +1,6 @@
 //! `restore --find`: lists the transactions that touched a table.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
@@ -26,7 +27,7 @@ pub(crate) struct Options {
     pub table: TableName,
     pub since: Option<Timestamp>,
     pub until: Option<Timestamp>,
-    /// Of more transactions, the largest are listed.
+    /// The maximum number of transactions to list. If more match, the largest are chosen.
     pub limit: usize,
 }
 
@@ -58,7 +59,25 @@ struct Match {
     number: usize,
 }
 
-/// Reads the logs. It changes nothing.
+impl Match {
+    /// Returns a sort key that is greater for a likelier mistake. DDL ranks highest, then the most rows. Ties go to
+    /// anything but an `INSERT`, and then to the latest.
+    fn rank(&self) -> impl Ord + use<> {
+        let rows = self.rows.unwrap_or(u64::MAX);
+        let does_more_than_insert = self.kinds.iter().any(|kind| *kind != "INSERT");
+        (rows, does_more_than_insert, self.number)
+    }
+
+    /// Renders one line of the table. `width` is that of the GTID column.
+    fn line(&self, width: usize) -> String {
+        let Self { gtid, time, bytes, .. } = self;
+        let kinds = Vec::from_iter(self.kinds.iter().copied()).join(",");
+        let rows = self.rows.map_or("-".to_owned(), |rows| rows.to_string());
+        format!("{gtid:width$}  {time:32}  {kinds:13}  {rows:>9}  {bytes:>11}\n")
+    }
+}
+
+/// Searches the cluster's binary logs for the transactions that touched a table. It changes nothing.
 pub(crate) async fn find(
     config: &Config,
     options: &Options,
@@ -79,14 +98,14 @@ pub(crate) async fn find(
     let sources = Sources::read(config, &tree.now())
         .await
         .map_err(RestoreError::before_changes)?;
-    let result = Search {
+
+    let search = Search {
         options,
         since,
         until,
         reporter,
-    }
-    .run(&sources)
-    .await;
+    };
+    let result = search.run(&sources).await;
     reporter.progress("");
     result.map_err(RestoreError::before_changes)
 }
@@ -99,6 +118,7 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
+    /// Searches the most complete logs. If their member lags, takes the newest transactions from a current member.
     async fn run(&self, sources: &Sources) -> Result<Report, RestoreError> {
         let source = sources.most_complete(&GtidSet::new());
         let mut report = Report {
@@ -112,12 +132,13 @@ impl Search<'_> {
 
         self.read(source, &GtidSet::new(), &mut report).await?;
 
-        // The member with the oldest logs may still be applying the mistake.
+        // The member with the oldest logs may still be applying the transaction that the operator is looking for.
         if !source.logs.executed.contains(&sources.present) {
             let current = &sources.all[0];
             self.read(current, &source.logs.executed, &mut report).await?;
             report.source = format!("{} and {}", source.name, current.name);
         }
+
         report.keep_largest(self.options.limit);
         Ok(report)
     }
@@ -125,10 +146,9 @@ impl Search<'_> {
     /// Adds the matches in the logs of `source`, except for the transactions that were `seen` elsewhere.
     async fn read(&self, source: &Source, seen: &GtidSet, report: &mut Report) -> Result<(), RestoreError> {
         let Options { table, limit, .. } = self.options;
-        let is_wanted =
-            |it: &&Transaction| (self.since..=self.until).contains(&it.committed) && !seen.contains(&it.gtid);
+        let start = source.logs.position_at(self.since).await?;
+        let mut reader = source.logs.read(&start).await?;
 
-        let mut reader = source.logs.read(&source.logs.position_at(self.since).await?).await?;
         let mut current: Option<Transaction> = None;
         while let Some(entry) = reader.next().await? {
             if let Part::Start(next) = entry.part {
@@ -136,6 +156,8 @@ impl Search<'_> {
                 if next.committed.duration_since(self.until) > CLOCK_SKEW {
                     break;
                 }
+
+                // Bound the memory use, without sorting after every match.
                 if report.transactions.len() / 2 > *limit {
                     report.keep_largest(*limit);
                 }
@@ -143,9 +165,14 @@ impl Search<'_> {
                 continue;
             }
 
-            let Some(transaction) = current.as_ref().filter(is_wanted) else {
+            let Some(transaction) = &current else {
                 continue;
             };
+            let is_in_span = (self.since..=self.until).contains(&transaction.committed);
+            if !is_in_span || seen.contains(&transaction.gtid) {
+                continue;
+            }
+
             if let Some(rows) = reader.rows(&entry, table).await {
                 report.add(transaction, rows.kind, rows.count);
             } else if let Some(kind) = entry.statement().and_then(|statement| effect(&statement, table)) {
@@ -155,42 +182,53 @@ impl Search<'_> {
         Ok(())
     }
 
+    /// Shows the commit time that the search has reached. At the first transaction, when `last` is `None`, it instead
+    /// warns if the start of the requested span has been purged.
     fn report_progress(&self, source: &Source, seen: &GtidSet, last: Option<&Transaction>, next: &Transaction) {
         let name = &source.name;
-        if last.is_none() && next.committed > self.since && !source.continues(seen) {
+
+        let begins_late = last.is_none() && next.committed > self.since;
+        if begins_late && !source.has_logs_after(seen) {
             self.reporter.note(&format!(
                 "warning: the logs of {name} begin only at {}",
                 show_time(next.committed)
             ));
         }
-        if last.is_some_and(|last| last.committed.as_second() != next.committed.as_second()) {
+
+        let is_new_second = last.is_some_and(|last| last.committed.as_second() != next.committed.as_second());
+        if is_new_second {
             self.reporter
                 .progress(&format!("reading the logs of {name}: {}", show_time(next.committed)));
         }
     }
 }
 
-/// Returns the kind of a statement that names `table`, or drops its schema.
+/// Returns the kind of a statement, such as `ALTER`, if it names `table` or drops its schema. Otherwise returns `None`.
 fn effect(statement: &Statement, table: &TableName) -> Option<&'static str> {
     const KINDS: [&str; 9] = [
         "ALTER", "CREATE", "DELETE", "DROP", "INSERT", "RENAME", "REPLACE", "TRUNCATE", "UPDATE",
     ];
+
     let Statement { schema, text, .. } = statement;
     let mut words = text
-        .split(|it: char| !it.is_alphanumeric())
+        .split(|character: char| !character.is_alphanumeric())
         .filter(|word| !word.is_empty());
     let kind = words.find_map(|word| KINDS.into_iter().find(|kind| word.eq_ignore_ascii_case(kind)))?;
 
     let object = words.next().unwrap_or_default().to_uppercase();
     let drops_schema = kind == "DROP" && (object == "DATABASE" || object == "SCHEMA");
     let is_in_schema = *schema == table.schema || mentions(text, &table.schema);
-    (is_in_schema && (drops_schema || mentions(text, &table.table))).then_some(kind)
+    let touches_table = is_in_schema && (drops_schema || mentions(text, &table.table));
+    touches_table.then_some(kind)
 }
 
 impl Report {
+    /// Records one change to the table. Consecutive changes of the same transaction are merged into one match.
     fn add(&mut self, transaction: &Transaction, kind: &'static str, rows: Option<u64>) {
         let gtid = transaction.gtid.to_string();
-        if let Some(last) = self.transactions.last_mut().filter(|last| last.gtid == gtid) {
+        if let Some(last) = self.transactions.last_mut()
+            && last.gtid == gtid
+        {
             last.kinds.insert(kind);
             last.rows = last.rows.zip(rows).map(|(earlier, more)| earlier + more);
             return;
@@ -208,20 +246,14 @@ impl Report {
         });
     }
 
-    /// Keeps the likeliest mistakes: DDL, then those with the most rows, then anything but an `INSERT`, then the latest.
+    /// Keeps the `limit` matches that are most likely to be the operator's mistake, in log order.
     fn keep_largest(&mut self, limit: usize) {
-        let rank = |it: &Match| {
-            (
-                it.rows.unwrap_or(u64::MAX),
-                it.kinds.iter().any(|kind| *kind != "INSERT"),
-                it.number,
-            )
-        };
-        self.transactions.sort_by_key(|it| std::cmp::Reverse(rank(it)));
+        self.transactions.sort_by_key(|found| Reverse(found.rank()));
         self.transactions.truncate(limit);
-        self.transactions.sort_by_key(|it| it.number);
+        self.transactions.sort_by_key(|found| found.number);
     }
 
+    /// Renders the matches as a table, followed by a summary and hints.
     pub(crate) fn text(&self) -> String {
         let Self {
             table,
@@ -233,29 +265,21 @@ impl Report {
         } = self;
         let summary =
             format!("{total} transaction(s) touched {table} from {since} to {until}, in the logs of {source}");
-        let Some(width) = transactions.iter().map(|it| it.gtid.len()).max() else {
+
+        if transactions.is_empty() {
             let summary = Message::new(summary)
                 .with_hint("check the name, or give an earlier --since")
                 .with_hint("for a cascading delete or update, look for the parent table");
             return format!("{summary}\n");
-        };
+        }
 
+        let width = transactions.iter().map(|found| found.gtid.len()).max().unwrap_or(0);
         let mut text = format!(
             "{:width$}  {:32}  {:13}  {:>9}  {:>11}\n",
             "GTID", "TIME", "KIND", "ROWS", "BYTES"
         );
-        for Match {
-            gtid,
-            time,
-            kinds,
-            rows,
-            bytes,
-            ..
-        } in transactions
-        {
-            let kinds = Vec::from_iter(kinds.iter().copied()).join(",");
-            let rows = rows.map_or("-".to_owned(), |rows| rows.to_string());
-            text += &format!("{gtid:width$}  {time:32}  {kinds:13}  {rows:>9}  {bytes:>11}\n");
+        for found in transactions {
+            text += &found.line(width);
         }
 
         text += &format!("\n{summary}\n");

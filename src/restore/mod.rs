@@ -7,12 +7,15 @@
 //! | `load` | takes the replica out of service, and brings it to the target |
 //! | `rejoin` | returns it to service |
 //! | `discard` | makes its data the cluster's |
+//! | `cutover` | the part of `discard` that stops the writes and changes the primary |
+//! | `recipients` | the part of `discard` that checks the other members, and waits for their clones |
 //!
 //! Each step is recorded in ZooKeeper before it begins, and can be repeated. [`mysql_ha_core::admin::restore`] has
 //! what the agents do meanwhile.
 
 mod archive;
 mod client;
+mod cutover;
 mod ddl;
 mod discard;
 mod dump;
@@ -21,6 +24,7 @@ pub(crate) mod find;
 mod load;
 mod options;
 mod plan;
+mod recipients;
 mod rejoin;
 mod replay;
 mod restorer;
@@ -52,5 +56,5 @@ pub(crate) async fn restore(
     };
 
     reporter.progress("");
-    result.map_err(|error| restorer.explain(error))
+    result.map_err(|error| restorer.subcommand_error(error))
 }

@@ -14,13 +14,10 @@ pub(crate) struct Options {
 }
 
 pub(crate) enum Step {
-    /// Without a `dump`, the server's own data is the backup.
-    Load {
-        dump: Option<PathBuf>,
-        target: Target,
-    },
-    Rejoin {
-        clone: bool,
-    },
+    /// Brings this replica to `target`. Without a `dump`, the server's own data is the backup.
+    Load { dump: Option<PathBuf>, target: Target },
+    /// Returns this replica to service. With `clone`, it is cloned without an attempt to catch up.
+    Rejoin { clone: bool },
+    /// Replaces the whole cluster's data with this replica's restored data.
     DiscardLaterWrites,
 }

@@ -12,6 +12,7 @@ use super::target::Target;
 use crate::mysql::actions::clone;
 use crate::mysql::admin::clone_checks::{self, GateError};
 use crate::mysql::admin::grants;
+use crate::mysql::connection::dialect::Version;
 use crate::mysql::connection::{Connection, LazyConnection, STATEMENT_TIMEOUT};
 use crate::mysql::restore::objects::{self, Object};
 use mysql_ha_core::admin::restore;
@@ -26,6 +27,7 @@ const MAX_NAMED: usize = 5;
 
 /// The result of [`prove`].
 pub(super) struct Plan {
+    /// `None` if the server's own data is the backup.
     pub dump: Option<Dump>,
     /// The transactions in the backup.
     pub backup: GtidSet,
@@ -36,13 +38,15 @@ pub(super) struct Plan {
     pub omitted: Vec<String>,
 }
 
-/// Makes all checks. Without a `dump`, the server's own data is the backup.
+/// Checks that this member can be restored to `target`, and returns the plan for that. Without a `dump`, the server's
+/// own data is the backup.
 pub(super) async fn prove(
     restorer: &mut Restorer<'_>,
     dump: Option<&Path>,
     target: &Target,
 ) -> Result<Plan, RestoreError> {
     check_server(restorer).await?;
+
     let dump = match dump {
         Some(path) => Some(check_dump(restorer, path).await?),
         None => None,
@@ -52,17 +56,19 @@ pub(super) async fn prove(
         None => check_own_data(restorer).await?,
     };
 
-    if restorer.recorded().is_some() && dump.is_none() && matches!(target, Target::Gtid(gtid) if backup.contains(gtid))
-    {
+    let continues_earlier_restore = restorer.recorded_restore().is_some() && dump.is_none();
+    let is_past_target = matches!(target, Target::Gtid(gtid) if backup.contains(gtid));
+    if continues_earlier_restore && is_past_target {
         let problem = format!("{} is already past that transaction", restorer.name());
         return Err(RestoreError::obstacle(problem, "name the dump again with --from"));
     }
 
-    // The objects are listed first, so that the logs have the creation of each.
+    // List the objects before the logs, so that the logs include the creation of even the newest object.
     let absent = match &dump {
         Some(dump) => absent_from(restorer, dump).await?,
         None => Vec::new(),
     };
+
     let sources = Sources::read(restorer.config, &restorer.cluster()).await?;
     let source = match target {
         Target::Backup => sources.most_complete(&backup),
@@ -77,6 +83,7 @@ pub(super) async fn prove(
     let omitted: Vec<String> = scan.omitted.iter().take(MAX_NAMED).map(ToString::to_string).collect();
     check_omitted(restorer, &omitted)?;
     warn_of_missing_plugins(restorer, &sources).await;
+
     Ok(Plan {
         dump,
         backup,
@@ -86,21 +93,26 @@ pub(super) async fn prove(
     })
 }
 
-/// An adopted replica gets the clone plugin at its next start. That is best done while all members are in service.
+/// Warns about each member that has not loaded the clone plugin.
+///
+/// An adopted replica loads it at its next restart, which is best done while all members are in service.
 async fn warn_of_missing_plugins(restorer: &Restorer<'_>, sources: &Sources) {
     for Source { name, target, .. } in &sources.all {
-        if matches!(clone::has_plugin(target).await, Ok(false)) {
-            let purpose = if name == restorer.name() {
-                "to recover from a bad backup"
-            } else {
-                "to take the whole cluster back"
-            };
-            let warning = Message::new(format!(
-                "{name} has not loaded the clone plugin, which is needed {purpose}"
-            ))
-            .with_hint("it does so when its mysqld next starts with mysql-ha.cnf");
-            restorer.reporter.note(&format!("warning: {warning}"));
+        let lacks_plugin = matches!(clone::has_plugin(target).await, Ok(false));
+        if !lacks_plugin {
+            continue;
         }
+
+        let purpose = if name == restorer.name() {
+            "to recover from a bad backup"
+        } else {
+            "to take the whole cluster back"
+        };
+        let warning = Message::new(format!(
+            "{name} has not loaded the clone plugin, which is needed {purpose}"
+        ))
+        .with_hint("it does so when its mysqld next starts with mysql-ha.cnf");
+        restorer.reporter.note(&format!("warning: {warning}"));
     }
 }
 
@@ -111,18 +123,50 @@ fn check_replay(restorer: &Restorer<'_>, scan: &Scan) -> Result<(), Message> {
         return Err(Message::new(problem).with_hint("use another backup"));
     }
 
-    // Our login must exist throughout.
+    // The administrator's account must exist during the whole replay.
     let user = restorer.server.admin().user();
-    let is_new = |object: &Object| object.kind == "USER" && object.name == user;
-    if user != "root" && scan.created.iter().any(is_new) {
+    let is_admin_account = |object: &Object| object.kind == "USER" && object.name == user;
+    if user != "root" && scan.created.iter().any(is_admin_account) {
         let hint = "use --defaults-file with an administrator who is in the backup, such as root";
         return Err(Message::new(format!("the account {user} is newer than the backup")).with_hint(hint));
     }
     Ok(())
 }
 
-/// Checks that this member can replay the whole history, and that the administrator may do all that takes.
+/// Checks that this member can replay the whole history, and that the administrator has the privileges for it.
 async fn check_server(restorer: &mut Restorer<'_>) -> Result<(), RestoreError> {
+    let cluster = restorer.cluster();
+    let name = restorer.name();
+    restore::check_replica(&cluster, name)?;
+
+    let rejoin = findings::agent(&cluster, name)?.rejoin.as_ref();
+    let has_unfinished_rejoin = rejoin.is_some_and(|rejoin| {
+        let is_running = matches!(rejoin.progress, RejoinProgress::Asked | RejoinProgress::Copying);
+        is_running || rejoin.dropped
+    });
+    if has_unfinished_rejoin {
+        return Err(RestoreError::obstacle(
+            format!("{name} has an unfinished rejoin or clone"),
+            "see 'mysql-ha-agent status'",
+        ));
+    }
+
+    let cluster_filters = &findings::topology(&cluster)?.filters;
+    let channels = restorer.server.channels().await?;
+    if channels.len() > 1 || channels.iter().any(|channel| channel.filters != *cluster_filters) {
+        let problem = format!("{name} has replication filters or channels of its own");
+        return Err(RestoreError::obstacle(problem, "run this command on another replica"));
+    }
+
+    // An interrupted load may have left the grant tables unreadable.
+    if restorer.has_state_file()? {
+        return Ok(());
+    }
+    check_privileges(restorer).await
+}
+
+/// Fails if the administrator lacks a privilege that a restore needs.
+async fn check_privileges(restorer: &Restorer<'_>) -> Result<(), RestoreError> {
     const PRIVILEGES: [&str; 8] = [
         "SUPER",
         "SYSTEM_USER",
@@ -134,29 +178,6 @@ async fn check_server(restorer: &mut Restorer<'_>) -> Result<(), RestoreError> {
         "INSERT",
     ];
 
-    let cluster = restorer.cluster();
-    let name = restorer.name();
-    restore::check_replica(&cluster, name)?;
-
-    let rejoin = findings::agent(&cluster, name)?.rejoin.as_ref();
-    if rejoin.is_some_and(|it| matches!(it.progress, RejoinProgress::Asked | RejoinProgress::Copying) || it.dropped) {
-        return Err(RestoreError::obstacle(
-            format!("{name} has an unfinished rejoin or clone"),
-            "see 'mysql-ha-agent status'",
-        ));
-    }
-
-    let shared = &findings::topology(&cluster)?.filters;
-    let channels = restorer.server.channels().await?;
-    if channels.len() > 1 || channels.iter().any(|channel| channel.filters != *shared) {
-        let problem = format!("{name} has replication filters or channels of its own");
-        return Err(RestoreError::obstacle(problem, "run this command on another replica"));
-    }
-
-    // An interrupted load may have left the grant tables unreadable.
-    if restorer.has_state_file()? {
-        return Ok(());
-    }
     let admin = restorer.server.admin();
     let grants = grants::of_session(&mut LazyConnection::new(admin.clone()), STATEMENT_TIMEOUT).await?;
     if let Some(missing) = PRIVILEGES.iter().find(|privilege| !grants.has(privilege)) {
@@ -169,6 +190,7 @@ async fn check_server(restorer: &mut Restorer<'_>) -> Result<(), RestoreError> {
     Ok(())
 }
 
+/// Checks that the dump at `path` can be loaded into the local server, and that this server may be erased.
 async fn check_dump(restorer: &mut Restorer<'_>, path: &Path) -> Result<Dump, RestoreError> {
     let reporter = restorer.reporter;
     let dump = Dump::check(path, |percent| {
@@ -176,14 +198,13 @@ async fn check_dump(restorer: &mut Restorer<'_>, path: &Path) -> Result<Dump, Re
     })?;
 
     let own = restorer.server.version().await?;
-    if let Some(other) = dump
-        .contents
-        .server_version
-        .filter(|other| other.0 != own.0 || other.1 != own.1)
+    if let Some(other) = dump.contents.server_version
+        && !is_same_series(other, own)
     {
         let problem = format!("the backup is from MySQL {other}, whose system tables do not fit {own}");
         return Err(RestoreError::obstacle(problem, "use a backup from after the upgrade"));
     }
+
     if dump.contents.server_version.is_none() {
         reporter.note("warning: the backup has no comments, so it does not show its MySQL version, or a --where");
     }
@@ -199,10 +220,16 @@ async fn check_dump(restorer: &mut Restorer<'_>, path: &Path) -> Result<Dump, Re
     Ok(dump)
 }
 
-/// Asks the gate whether this server has data that exists nowhere else.
+/// Returns whether two versions have the same major and minor number.
+fn is_same_series(left: Version, right: Version) -> bool {
+    left.0 == right.0 && left.1 == right.1
+}
+
+/// Fails if this server has data that exists nowhere else, unless the operator accepts its loss. The checks are those
+/// for the recipient of a clone. They are skipped if a restore of this same server is already recorded.
 async fn check_erasable(restorer: &mut Restorer<'_>) -> Result<(), RestoreError> {
     let is_recorded = restorer.is_recorded_server().await?;
-    if is_recorded && restorer.recorded().is_some() {
+    if is_recorded && restorer.recorded_restore().is_some() {
         return Ok(());
     }
 
@@ -216,16 +243,14 @@ async fn check_erasable(restorer: &mut Restorer<'_>) -> Result<(), RestoreError>
     // An agent in maintenance does not look for errant transactions.
     let executed = restorer.server.executed().await?;
     let primary = Source::read(restorer.config, primary, member, &executed).await?;
-    plan.losses.extend(gate::unnoticed_transactions(
-        &cluster,
-        restorer.name(),
-        &executed.subtract(&primary.logs.executed),
-    ));
+    let errant = executed.subtract(&primary.logs.executed);
+    plan.losses
+        .extend(gate::unnoticed_transactions(&cluster, restorer.name(), &errant));
 
     let heartbeat = &restorer.config.heartbeat.schema;
-    let cleared = match clone_checks::check_recipient(&plan, restorer.server.admin(), &primary.target, heartbeat).await
-    {
-        Err(GateError::Refused(refusal)) => return Err(RestoreError::obstacle(refusal.describe("restore"), "")),
+    let checked = clone_checks::check_recipient(&plan, restorer.server.admin(), &primary.target, heartbeat).await;
+    let cleared = match checked {
+        Err(GateError::Refused(refusal)) => return Err(RestoreError::Obstacle(refusal.describe("restore"))),
         result => result?,
     };
     if let Some(losses) = cleared.accepted_losses() {
@@ -234,38 +259,32 @@ async fn check_erasable(restorer: &mut Restorer<'_>) -> Result<(), RestoreError>
     Ok(())
 }
 
-/// Returns the GTIDs of a server that has a physical backup, or that an earlier restore has left at some point.
+/// Checks that the server's own data can serve as the backup, and returns its GTIDs. That data is a physical backup,
+/// or the result of an earlier restore.
 async fn check_own_data(restorer: &mut Restorer<'_>) -> Result<GtidSet, RestoreError> {
-    let needs_backup = |problem: String| {
-        let why = Message::new(problem)
-            .with_hint("name a dump with --from")
-            .with_hint("for a physical backup, see docs/guides/restore.md");
-        RestoreError::Obstacle(why)
-    };
     let name = restorer.name();
-    let recorded = restorer.recorded();
+    let recorded = restorer.recorded_restore();
 
-    let is_ours = recorded.as_ref().is_some_and(|restore| restore.phase.owns_server());
-    let is_applying = restorer
-        .server
-        .channels()
-        .await?
-        .iter()
-        .any(|channel| channel.sql_running);
-    if !restorer.is_out_of_service() || (is_applying && !is_ours) {
+    let restore_owns_server = recorded.as_ref().is_some_and(|restore| restore.phase.owns_server());
+    let channels = restorer.server.channels().await?;
+    let is_applying = channels.iter().any(|channel| channel.sql_running);
+    if !restorer.is_out_of_service() || (is_applying && !restore_owns_server) {
         return Err(needs_backup(format!(
             "{name} is in service or replicating, and no backup was named"
         )));
     }
 
     let cluster = restorer.cluster();
-    let mut problems = findings::agent(&cluster, name)?
-        .server
-        .iter()
-        .flat_map(|server| &server.ineligible);
+    let server = findings::agent(&cluster, name)?.server.as_ref();
+    let has_filters = server.is_some_and(|server| {
+        server
+            .ineligible
+            .iter()
+            .any(|problem| problem.kind == IneligibleKind::Filters)
+    });
     let was_incomplete = match recorded {
         Some(restore) => matches!(restore.phase, RestorePhase::Loading | RestorePhase::NeedsClone),
-        None => restorer.has_state_file()? || problems.any(|problem| problem.kind == IneligibleKind::Filters),
+        None => restorer.has_state_file()? || has_filters,
     };
     if was_incomplete && restorer.is_recorded_server().await? {
         return Err(needs_backup(format!("the data on {name} is incomplete")));
@@ -276,11 +295,19 @@ async fn check_own_data(restorer: &mut Restorer<'_>) -> Result<GtidSet, RestoreE
         return Err(needs_backup(format!("{name} has no GTIDs")));
     }
 
-    // The member's own data may end in a clone.
+    // The restore may end with a clone, which would erase the member's own data.
     if restorer.is_recorded_server().await? {
         check_erasable(restorer).await?;
     }
     Ok(executed)
+}
+
+/// Returns the error for a server whose own data cannot serve as the backup.
+fn needs_backup(problem: String) -> RestoreError {
+    let why = Message::new(problem)
+        .with_hint("name a dump with --from")
+        .with_hint("for a physical backup, see docs/guides/restore.md");
+    RestoreError::Obstacle(why)
 }
 
 /// Returns the primary's objects that the dump does not define.
@@ -327,10 +354,15 @@ fn choose_source<'a>(own: &str, sources: &'a Sources, backup: &GtidSet) -> Resul
             .with_hint(BACKUP_ONLY));
     }
 
-    let complete: Vec<&Source> = sources.all.iter().filter(|source| source.continues(backup)).collect();
+    let complete: Vec<&Source> = sources
+        .all
+        .iter()
+        .filter(|source| source.has_logs_after(backup))
+        .collect();
     if let Some(source) = complete.iter().find(|source| source.name != own) {
         return Ok(source);
     }
+
     if !complete.is_empty() {
         return Err(Message::new(format!(
             "only {own} has the binary logs since the backup, and a restore would erase them"
@@ -339,14 +371,12 @@ fn choose_source<'a>(own: &str, sources: &'a Sources, backup: &GtidSet) -> Resul
         .with_hint(format!("in a pair, run 'mysql-ha-agent promote {own}' first")));
     }
 
-    let gap = |source: &Source| {
-        format!(
-            "{} lacks {}",
-            source.name,
-            source.logs.purged.subtract(backup).first_intervals(3)
-        )
-    };
-    let gaps: Vec<String> = sources.all.iter().map(gap).collect();
+    let mut gaps = Vec::new();
+    for source in &sources.all {
+        let gap = source.logs.purged.subtract(backup);
+        gaps.push(format!("{} lacks {}", source.name, gap.first_intervals(3)));
+    }
+
     Err(Message::new(format!(
         "there is a gap between the backup and the binary logs: {}",
         gaps.join("; ")

@@ -20,10 +20,12 @@ use mysql_ha_core::model::records::{Restore, RestorePhase};
 /// The default of `verify --timeout`.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// With `clone`, it does not try to catch up.
+/// Brings this replica up to date and returns it to service. Returns the text to print.
+///
+/// It replays the later transactions if it can, and clones otherwise. With `clone`, it does not try the replay.
 pub(super) async fn run(restorer: &mut Restorer<'_>, clone: bool) -> Result<String, RestoreError> {
     let name = restorer.name();
-    let restore = match restorer.recorded() {
+    let restore = match restorer.recorded_restore() {
         Some(restore) => restore,
         // ZooKeeper has lost the record, so nothing is known about the data.
         None if restorer.has_state_file()? => Restore::default(),
@@ -38,13 +40,14 @@ pub(super) async fn run(restorer: &mut Restorer<'_>, clone: bool) -> Result<Stri
     let is_incomplete =
         matches!(restore.phase, RestorePhase::Loading | RestorePhase::NeedsClone) || !restore.omitted.is_empty();
     let needs_clone = clone || is_incomplete;
+
     let step = if needs_clone {
         format!("REPLACE the data of {name} with a clone, which restarts its mysqld")
     } else {
         format!("replay all later transactions on {name}, and compare it with the primary; if it differs, clone it")
     };
     let summary = format!("{name} will have the cluster's present data again. The restored data is not kept.");
-    if let Some(dry_run) = restorer.begin(&summary, &[step, format!("return {name} to service")]) {
+    if let Some(dry_run) = restorer.begin_unless_dry_run(&summary, &[step, format!("return {name} to service")]) {
         return Ok(dry_run);
     }
 
@@ -67,28 +70,22 @@ pub(super) async fn run(restorer: &mut Restorer<'_>, clone: bool) -> Result<Stri
 async fn without_restore(restorer: &mut Restorer<'_>) -> Result<String, RestoreError> {
     let name = restorer.name();
     let cluster = restorer.cluster();
-
-    if cluster
+    let is_out_for_restore = cluster
         .maintenance_of(name)
-        .is_some_and(|entry| entry.reason == MAINTENANCE_REASON)
-    {
-        return match restorer.begin(
-            "The restore has not changed any data.",
-            &[format!("return {name} to service")],
-        ) {
-            Some(dry_run) => Ok(dry_run),
-            None => end_maintenance(restorer).await,
-        };
+        .is_some_and(|entry| entry.reason == MAINTENANCE_REASON);
+    if !is_out_for_restore {
+        restorer.check_no_other_restore()?;
+        return Ok(format!("no restore is under way on {name}\n"));
     }
 
-    restorer.check_no_other_restore()?;
-    Ok(format!(
-        "no restore is under way on {name}
-"
-    ))
+    let steps = [format!("return {name} to service")];
+    if let Some(dry_run) = restorer.begin_unless_dry_run("The restore has not changed any data.", &steps) {
+        return Ok(dry_run);
+    }
+    end_maintenance(restorer).await
 }
 
-/// Catches up, compares, and ends the restore.
+/// Replays the later transactions, compares the data with the primary's, and returns the replica to service.
 ///
 /// # Errors
 /// [`RestoreError::Mismatch`] if only a clone can do that.
@@ -108,27 +105,32 @@ pub(super) async fn by_replay(restorer: &mut Restorer<'_>, restore: &Restore) ->
     rejoin::rejoin(restorer.config, &options, restorer.reporter).await?;
     restorer.say(&format!("{} replicates again", restorer.name()));
 
-    let compared = compare(restorer).await;
-    if matches!(compared, Err(RestoreError::Mismatch(_))) {
-        restorer.record(restore, RestorePhase::NeedsClone).await?;
+    if let Err(error) = compare(restorer).await {
+        if matches!(error, RestoreError::Mismatch(_)) {
+            restorer.record(restore, RestorePhase::NeedsClone).await?;
+        }
+        return Err(error);
     }
-    compared?;
+
     end_maintenance(restorer).await
 }
 
-/// The agent could not do this: the primary may lack the logs, and they may have this server's `server_id`.
+/// Replays the logs until the local server has all that the primary has now.
+///
+/// The agent could not do this: the primary may lack the logs, and their events may have this server's `server_id`.
 async fn catch_up(restorer: &mut Restorer<'_>, restore: &Restore) -> Result<(), RestoreError> {
     restorer.record(restore, RestorePhase::CatchingUp).await?;
     let original = restorer.acquire_server().await?;
 
-    let present = Source::primary(restorer.config, &restorer.cluster())
-        .await?
-        .logs
-        .executed;
-    replay::roll_forward(restorer, &present).await?;
+    let primary = Source::primary(restorer.config, &restorer.cluster()).await?;
+    replay::roll_forward(restorer, &primary.logs.executed).await?;
     restorer.release_server(&original).await
 }
 
+/// Compares this member's data with the primary's.
+///
+/// # Errors
+/// [`RestoreError::Mismatch`] if it differs, and [`RestoreError::Obstacle`] if not everything could be compared.
 async fn compare(restorer: &Restorer<'_>) -> Result<(), RestoreError> {
     let name = restorer.name();
     let options = verify::Options {
@@ -142,16 +144,17 @@ async fn compare(restorer: &Restorer<'_>) -> Result<(), RestoreError> {
         let hint = "to replace its data instead, run 'mysql-ha-agent restore --rejoin --clone'";
         RestoreError::obstacle(why.context(format!("{name} could not be compared")), hint)
     };
+
     let report = verify::verify(restorer.config, options, restorer.reporter)
         .await
         .map_err(|error| not_compared(error.full_message()))?;
 
-    // Hosts may have logins of their own. `status` reports those.
-    if let Some(difference) = report
+    // Accounts are ignored, because a host may have local ones. `status` reports those.
+    let data_difference = report
         .differences
         .iter()
-        .find(|difference| difference.subject.path != ACCOUNTS)
-    {
+        .find(|difference| difference.subject.path != ACCOUNTS);
+    if let Some(difference) = data_difference {
         let problem = format!(
             "{} differs from the primary's: {}",
             difference.subject.object, difference.what
@@ -168,10 +171,13 @@ async fn compare(restorer: &Restorer<'_>) -> Result<(), RestoreError> {
     Ok(())
 }
 
+/// Replaces the restored data with a clone, and returns the replica to service.
 async fn by_clone(restorer: &mut Restorer<'_>, restore: &Restore) -> Result<String, RestoreError> {
     if restore.phase != RestorePhase::NeedsClone {
         restorer.record(restore, RestorePhase::NeedsClone).await?;
     }
+
+    // An unfinished step has left the server with the restore's settings. Put the original ones back.
     if restorer.has_state_file()? {
         let original = restorer.acquire_server().await?;
         restorer.release_server(&original).await?;
@@ -180,7 +186,8 @@ async fn by_clone(restorer: &mut Restorer<'_>, restore: &Restore) -> Result<Stri
 
     // The clone of an interrupted run may be complete.
     let _ = restorer.tree.viewer.refresh_all().await;
-    if findings::topology(&restorer.cluster())?.is_detached(restorer.name()) && !is_replicating(restorer) {
+    let is_detached = findings::topology(&restorer.cluster())?.is_detached(restorer.name());
+    if is_detached && !is_replicating(restorer) {
         let allow_data_loss = restorer.options.allow_data_loss;
         let options = rejoin::Options {
             clone: true,
@@ -196,13 +203,17 @@ async fn by_clone(restorer: &mut Restorer<'_>, restore: &Restore) -> Result<Stri
 /// Returns whether a clone with a new `server_uuid` replicates, which `topology` does not show yet.
 fn is_replicating(restorer: &Restorer<'_>) -> bool {
     let cluster = restorer.cluster();
-    let server = cluster
-        .agents
-        .get(restorer.name())
-        .and_then(|agent| agent.record.server.as_ref());
-    server.zip(cluster.topology.record()).is_some_and(|(server, topology)| {
-        !topology.detached.contains(&server.server_uuid) && server.source.as_ref().is_some_and(|it| it.io_running)
-    })
+    let agent = cluster.agents.get(restorer.name());
+    let Some(server) = agent.and_then(|agent| agent.record.server.as_ref()) else {
+        return false;
+    };
+    let Some(topology) = cluster.topology.record() else {
+        return false;
+    };
+
+    let is_detached = topology.detached.contains(&server.server_uuid);
+    let is_receiving = server.source.as_ref().is_some_and(|source| source.io_running);
+    !is_detached && is_receiving
 }
 
 /// Waits until the agent manages the server again, and has finished the request of an interrupted run.
@@ -220,7 +231,7 @@ async fn await_agent(restorer: &mut Restorer<'_>) -> Result<(), RestoreError> {
             let is_current = agent
                 .server
                 .as_ref()
-                .is_some_and(|it| it.healthy && !it.writable && it.executed.contains(&executed));
+                .is_some_and(|server| server.healthy && !server.writable && server.executed.contains(&executed));
             if agent.reason == Reason::Restoring || !is_current {
                 return Err(Message::new("the agent does not manage the server again").with_hint("see its log"));
             }

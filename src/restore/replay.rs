@@ -23,7 +23,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// [`RestoreError::Mismatch`] if the logs are gone, or do not fit the data.
 pub(super) async fn roll_forward(restorer: &mut Restorer<'_>, goal: &GtidSet) -> Result<(), RestoreError> {
     let mut tried = Vec::new();
-    let mut failure = None;
+    let mut last_failure = None;
     loop {
         let executed = restorer.server.executed().await?;
         let extra = executed.subtract(goal);
@@ -38,45 +38,29 @@ pub(super) async fn roll_forward(restorer: &mut Restorer<'_>, goal: &GtidSet) ->
         }
 
         // A failover may be under way.
-        restorer
-            .wait_for(|cluster| findings::primary(findings::topology(cluster)?).map(drop))
-            .await?;
+        restorer.wait_for_primary().await?;
         let sources = Sources::read(restorer.config, &restorer.cluster()).await?;
-        let is_useful = |source: &&Source| source.continues(&executed) && !tried.contains(&source.name);
+        let is_useful = |source: &&Source| source.has_logs_after(&executed) && !tried.contains(&source.name);
         let Some(source) = sources.all.iter().find(is_useful) else {
-            return Err(failure.unwrap_or_else(|| mismatch("no reachable member has the binary logs".to_owned())));
+            return Err(last_failure.unwrap_or_else(|| mismatch("no reachable member has the binary logs".to_owned())));
         };
 
         tried.push(source.name.clone());
-        failure = replay_from(restorer, source, goal).await.err();
+        last_failure = replay_from(restorer, source, goal).await.err();
         restorer.server.remove_channels().await?;
     }
 }
 
 /// Applies as much of `goal` as `source` has.
 async fn replay_from(restorer: &mut Restorer<'_>, source: &Source, goal: &GtidSet) -> Result<(), RestoreError> {
-    let cluster = restorer.cluster();
-    let members = findings::topology(&cluster)?.members.values();
-    let possible = members.fold(source.logs.executed.clone(), |all, member| {
-        all.union(&GtidSet::all_of(&member.server_uuid))
-    });
+    start_replay(restorer, source, goal).await?;
 
-    let config = restorer.config;
     let wanted = goal.intersection(&source.logs.executed);
     let server = &mut restorer.server;
-    server
-        .start_replay(
-            &source.target,
-            &control_settings(config),
-            &config.state_dir,
-            &possible.subtract(goal),
-        )
-        .await?;
-
     let name = &source.name;
     let mut connected_at = Instant::now();
     loop {
-        // In this order, so that a stopped applier has committed all that it will.
+        // Read the channel first. If the applier has stopped, the executed set is then final.
         let channel = server.channels().await?.pop();
         let missing = wanted.subtract(&server.executed().await?);
         if missing.is_empty() {
@@ -90,23 +74,23 @@ async fn replay_from(restorer: &mut Restorer<'_>, source: &Source, goal: &GtidSe
                 missing.first_intervals(1),
                 channel.sql_error
             );
-            return Err(if channel.sql_errno == 0 {
-                RestoreError::obstacle(problem, "")
-            } else {
-                mismatch(problem)
-            });
+            let has_sql_error = channel.sql_errno != 0;
+            if has_sql_error {
+                return Err(mismatch(problem));
+            }
+            return Err(RestoreError::Obstacle(problem.into()));
         }
 
         let has_received_all = channel.retrieved.contains(&missing);
         if has_received_all && channel.io != IoThread::No {
             server.stop_receiving().await?;
         }
+
         if has_received_all || channel.io == IoThread::Yes {
             connected_at = Instant::now();
         } else if connected_at.elapsed() > CONNECT_TIMEOUT {
-            return Err(RestoreError::obstacle(
-                format!("cannot replicate from {name}: {}", channel.io_error),
-                "",
+            return Err(RestoreError::Obstacle(
+                format!("cannot replicate from {name}: {}", channel.io_error).into(),
             ));
         }
 
@@ -116,6 +100,27 @@ async fn replay_from(restorer: &mut Restorer<'_>, source: &Source, goal: &GtidSe
         ));
         sleep(POLL).await;
     }
+}
+
+/// Starts replicating from `source`, until the first transaction that is not in `goal`.
+async fn start_replay(restorer: &mut Restorer<'_>, source: &Source, goal: &GtidSet) -> Result<(), RestoreError> {
+    let cluster = restorer.cluster();
+    let topology = findings::topology(&cluster)?;
+
+    // The source can send what it has now, and whatever a member commits later.
+    let mut possible = source.logs.executed.clone();
+    for member in topology.members.values() {
+        possible = possible.union(&GtidSet::all_of(&member.server_uuid));
+    }
+    let stop_before = possible.subtract(goal);
+
+    let config = restorer.config;
+    let settings = control_settings(config);
+    restorer
+        .server
+        .start_replay(&source.target, &settings, &config.state_dir, &stop_before)
+        .await?;
+    Ok(())
 }
 
 fn mismatch(problem: String) -> RestoreError {

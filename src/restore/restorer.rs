@@ -39,12 +39,14 @@ pub(super) struct Restorer<'a> {
     pub reporter: &'a dyn Reporter,
     pub tree: Tree,
     pub server: Server,
+    /// Whether the checks are over, so that something may have been changed.
     has_begun: bool,
-    /// Keeps a second subcommand on this host out.
+    /// Prevents a second `restore` from running on this host.
     _lock: StateDir,
 }
 
 impl<'a> Restorer<'a> {
+    /// Connects to ZooKeeper, takes this host's restore lock, and logs in to the local server as the administrator.
     pub(super) async fn open(
         config: &'a Config,
         options: &'a Options,
@@ -62,14 +64,17 @@ impl<'a> Restorer<'a> {
 
         let login = observe::login(options.defaults_file.as_deref()).map_err(usage)?;
         let mut server = Server::new(observe::administrator(config, &login));
-        match server.version().await {
-            Err(error @ MysqlError::AccessDenied { .. }) if tree.now().planned_maintenance(&config.name).is_some() => {
-                let mut error = observe::unreachable(error);
+        if let Err(cause) = server.version().await {
+            let may_have_old_password = matches!(cause, MysqlError::AccessDenied { .. })
+                && tree.now().planned_maintenance(&config.name).is_some();
+
+            let mut error = observe::unreachable(cause);
+            if may_have_old_password {
                 error.message = error.message.with_hint("restored data may have an earlier password");
-                return Err(error);
             }
-            result => result.map_err(observe::unreachable)?,
-        };
+            return Err(error);
+        }
+
         Ok(Self {
             config,
             options,
@@ -89,23 +94,26 @@ impl<'a> Restorer<'a> {
         self.tree.now()
     }
 
-    /// Returns this member's restore.
-    pub(super) fn recorded(&self) -> Option<Restore> {
+    /// Returns this member's restore record in ZooKeeper, or `None` if it is not being restored.
+    pub(super) fn recorded_restore(&self) -> Option<Restore> {
         self.cluster().restore_of(self.name()).cloned()
     }
 
-    /// Fails if the operator is on the wrong host.
+    /// Fails if another member is being restored and this one is not, which means that the operator is on the wrong
+    /// host.
     pub(super) fn check_no_other_restore(&self) -> Result<(), Message> {
         let cluster = self.cluster();
         let mut entries = cluster.maintenance.record().into_iter().flatten();
-        match entries.find(|(_, entry)| entry.restore.is_some()) {
-            Some((other, _)) if self.recorded().is_none() => {
-                Err(Message::new(format!("a restore is under way on {other}"))
-                    .with_hint("run this command there")
-                    .with_hint("if that host is lost, remove it from the cluster"))
-            }
-            _ => Ok(()),
+        let Some((other, _)) = entries.find(|(_, entry)| entry.restore.is_some()) else {
+            return Ok(());
+        };
+        if self.recorded_restore().is_some() {
+            return Ok(());
         }
+
+        Err(Message::new(format!("a restore is under way on {other}"))
+            .with_hint("run this command there")
+            .with_hint("if that host is lost, remove it from the cluster"))
     }
 
     pub(super) async fn server_uuid(&mut self) -> Result<String, RestoreError> {
@@ -116,36 +124,36 @@ impl<'a> Restorer<'a> {
     pub(super) async fn is_recorded_server(&mut self) -> Result<bool, RestoreError> {
         let uuid = self.server_uuid().await?;
         let cluster = self.cluster();
-        Ok(findings::topology(&cluster)?
-            .members
-            .get(self.name())
-            .is_some_and(|member| member.server_uuid == uuid))
+        let member = findings::topology(&cluster)?.members.get(self.name());
+        Ok(member.is_some_and(|member| member.server_uuid == uuid))
     }
 
-    /// Shows the plan. Returns the result of a dry run, or `None` if the changes begin now.
-    pub(super) fn begin(&mut self, summary: &str, steps: &[String]) -> Option<String> {
-        let steps: String = (1..)
-            .zip(steps)
-            .map(|(number, step)| format!("{number:>4}. {step}\n"))
-            .collect();
-        let plan = format!("{summary}\n\nPlan:\n{steps}\n");
-        if self.options.dry_run {
-            return Some(format!("{plan}Dry run: nothing was changed.\n"));
+    /// Prints the plan, marks the start of the changes, and returns `None`.
+    ///
+    /// In a dry run, returns the plan instead. The caller must then stop, with that text as its result.
+    pub(super) fn begin_unless_dry_run(&mut self, summary: &str, steps: &[String]) -> Option<String> {
+        let mut plan = format!("{summary}\n\nPlan:\n");
+        for (number, step) in (1..).zip(steps) {
+            plan += &format!("{number:>4}. {step}\n");
         }
 
-        self.say(plan.strip_suffix('\n').unwrap_or(&plan));
+        if self.options.dry_run {
+            return Some(format!("{plan}\nDry run: nothing was changed.\n"));
+        }
+
+        self.say(&plan);
         self.has_begun = true;
         None
     }
 
-    /// Reports a step.
+    /// Clears the progress line, and prints a line of text.
     pub(super) fn say(&self, text: &str) {
         self.reporter.progress("");
         self.reporter.step(&format!("{text}\n"));
     }
 
-    /// Returns the subcommand's result after `error`.
-    pub(super) fn explain(&self, error: RestoreError) -> SubcommandError {
+    /// Chooses the exit code for `error`. If the changes have begun, adds hints on how to continue.
+    pub(super) fn subcommand_error(&self, error: RestoreError) -> SubcommandError {
         if !self.has_begun {
             return error.before_changes();
         }
@@ -155,7 +163,7 @@ impl<'a> Restorer<'a> {
             _ => Exit::No,
         };
 
-        let Some(restore) = self.recorded() else {
+        let Some(restore) = self.recorded_restore() else {
             return SubcommandError::new(exit, error.message().with_hint("see 'mysql-ha-agent status'"));
         };
 
@@ -178,6 +186,7 @@ impl<'a> Restorer<'a> {
         }
     }
 
+    /// Returns whether this member's maintenance has taken effect, or already has a restore recorded.
     pub(super) fn is_out_of_service(&self) -> bool {
         let cluster = self.cluster();
         let Some(entry) = cluster.planned_maintenance(self.name()) else {
@@ -186,7 +195,8 @@ impl<'a> Restorer<'a> {
         entry.restore.is_some() || rules::why_not_out(&cluster, self.name()).is_none()
     }
 
-    /// Checks that the cluster can do without this member, and describes that step. `None` if it already does.
+    /// Checks that the cluster can do without this member, and describes the step that takes it out of service.
+    /// Returns `None` if it is already out of service.
     pub(super) fn plan_absence(&self) -> Result<Option<String>, RestoreError> {
         if self.is_out_of_service() {
             return Ok(None);
@@ -212,7 +222,7 @@ impl<'a> Restorer<'a> {
             return Ok(());
         }
 
-        // `maintenance on` would switch over.
+        // On a primary, `maintenance on` would start a switchover.
         restore::check_replica(&self.cluster(), self.name())?;
         maintenance::on(self.config, &self.maintenance_request(), self.reporter).await?;
         let _ = self.tree.viewer.refresh_all().await;
@@ -225,21 +235,17 @@ impl<'a> Restorer<'a> {
     /// Records that `restore` enters `phase`.
     pub(super) async fn record(&mut self, restore: &Restore, phase: RestorePhase) -> Result<(), RestoreError> {
         let uuid = self.server_uuid().await?;
-        self.commit(|cluster| {
-            restore::record(
-                cluster,
-                self.name(),
-                &uuid,
-                Restore {
-                    phase,
-                    ..restore.clone()
-                },
-            )
-        })
-        .await
+        let updated = Restore {
+            phase,
+            ..restore.clone()
+        };
+
+        self.commit(|cluster| restore::record(cluster, self.name(), &uuid, updated.clone()))
+            .await
     }
 
-    /// Commits the transaction that `change` builds from the latest records.
+    /// Commits the ZooKeeper transaction that `change` builds from the latest records. If ZooKeeper rejects it,
+    /// builds it again, for a total of [`ATTEMPTS`] tries.
     pub(super) async fn commit(
         &self,
         change: impl Fn(&ClusterSnapshot) -> Result<Vec<Op>, Message>,
@@ -252,26 +258,38 @@ impl<'a> Restorer<'a> {
             };
             let outcome = self.tree.writer.commit(&write).await;
             let _ = self.tree.viewer.refresh_all().await;
-            if attempt == ATTEMPTS || !matches!(outcome, Outcome::Rejected { .. }) {
+
+            let should_retry = matches!(outcome, Outcome::Rejected { .. }) && attempt < ATTEMPTS;
+            if !should_retry {
                 return Ok(session::stored(outcome)?);
             }
             attempt += 1;
         }
     }
 
-    /// Waits for a `condition` that depends on an agent.
+    /// Waits for a `condition` that depends on an agent. After [`AGENT_TIMEOUT`], fails with the condition's error.
     pub(super) async fn wait_for(
         &mut self,
         condition: impl Fn(&ClusterSnapshot) -> Result<(), Message>,
     ) -> Result<(), RestoreError> {
-        if !self
+        let is_met = self
             .tree
             .until(AGENT_TIMEOUT, |cluster| condition(cluster).is_ok())
-            .await
-        {
+            .await;
+        if !is_met {
             condition(&self.cluster())?;
         }
         Ok(())
+    }
+
+    /// Waits until the topology names a primary.
+    pub(super) async fn wait_for_primary(&mut self) -> Result<(), RestoreError> {
+        self.wait_for(|cluster| {
+            let topology = findings::topology(cluster)?;
+            findings::primary(topology)?;
+            Ok(())
+        })
+        .await
     }
 
     fn state_file(&self) -> StateFile<Original> {
@@ -283,9 +301,11 @@ impl<'a> Restorer<'a> {
         Ok(store::has_restore_state(&self.config.state_dir)?)
     }
 
-    /// Takes the server over from its agent and its guard. The restore must be on record.
+    /// Takes the server over from its agent and its guard, and returns the settings to put back afterwards.
+    /// The restore must already be recorded in ZooKeeper.
     pub(super) async fn acquire_server(&mut self) -> Result<Original, RestoreError> {
-        let original = self.server.original(self.state_file().try_read()?).await?;
+        let persisted = self.state_file().try_read()?;
+        let original = self.server.original(persisted).await?;
         self.state_file().write(&original)?;
 
         let name = self.name();
@@ -329,7 +349,8 @@ impl<'a> Restorer<'a> {
     }
 }
 
-/// Makes Ctrl-C end the process again, even during a blocking call. Waiting for it once has disabled that for good.
+/// Makes Ctrl-C end the process again, even during a blocking call. Once Tokio has waited for that signal, its default
+/// action never returns.
 pub(super) fn exit_on_interrupt() {
     tokio::spawn(async {
         if tokio::signal::ctrl_c().await.is_ok() {

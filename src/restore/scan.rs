@@ -14,12 +14,15 @@ use crate::operations::Reporter;
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::message::Message;
 
+/// The number of transactions between two progress reports.
+const PROGRESS_INTERVAL: u64 = 1000;
+
 /// What the logs show.
 #[derive(Default)]
 pub(super) struct Scan {
-    /// The transactions at the target.
+    /// The transactions that the server will have at the target.
     pub goal: GtidSet,
-    /// The first transaction that is left out.
+    /// The first transaction that is not replayed, or `None` if the replay reaches the end of the logs.
     pub first_later: Option<Transaction>,
     /// When the backup's last transaction was committed, if the logs have it.
     pub backup_time: Option<Timestamp>,
@@ -31,10 +34,13 @@ pub(super) struct Scan {
     pub open_xa: Option<String>,
 }
 
-/// Reads the logs of `source`. `absent` are the cluster's present objects that the `backup` lacks.
+/// Finds `target` in the logs of `source`.
+///
+/// `absent` are the cluster's present objects that the `backup` lacks. Unless the logs show that such an object was
+/// created after the backup, it is reported as omitted.
 ///
 /// # Errors
-/// Also if the target is not between the backup and the end of the logs.
+/// The logs cannot be read, or the target is not between the backup and the end of the logs.
 pub(super) async fn scan(
     source: &Source,
     backup: &GtidSet,
@@ -55,13 +61,14 @@ pub(super) async fn scan(
         prepared: BTreeSet::new(),
     };
 
-    let mut reader = source.logs.read(&source.logs.position_after(backup).await?).await?;
+    let start = source.logs.position_after(backup).await?;
+    let mut reader = source.logs.read(&start).await?;
+
     let mut is_after_backup = false;
     let mut count = 0_u64;
-    while !is_after_backup || scanner.found.first_later.is_none() || !scanner.absent.is_empty() {
-        let Some(entry) = reader.next().await? else { break };
+    while let Some(entry) = reader.next().await? {
         if let Part::Start(transaction) = entry.part {
-            if count.is_multiple_of(1000) {
+            if count.is_multiple_of(PROGRESS_INTERVAL) {
                 reporter.progress(&format!(
                     "checking the logs of {}: {}",
                     source.name,
@@ -69,10 +76,16 @@ pub(super) async fn scan(
                 ));
             }
             count += 1;
+
             is_after_backup = !backup.contains(&transaction.gtid);
             scanner.read_transaction(transaction);
         } else if is_after_backup && let Some(statement) = entry.statement() {
             scanner.read_statement(&statement);
+        }
+
+        let has_found_target = scanner.found.first_later.is_some();
+        if is_after_backup && has_found_target && scanner.absent.is_empty() {
+            break;
         }
     }
 
@@ -96,6 +109,7 @@ struct Scanner<'a> {
 }
 
 impl Scanner<'_> {
+    /// Adds a transaction to the goal, unless the target has been reached.
     fn read_transaction(&mut self, transaction: Transaction) {
         let is_in_backup = self.backup.contains(&transaction.gtid);
         if is_in_backup {
@@ -119,8 +133,9 @@ impl Scanner<'_> {
         }
     }
 
+    /// Tracks the XA transactions and the objects that a statement after the backup affects.
     fn read_statement(&mut self, statement: &Statement<'_>) {
-        // Nearly every transaction has only this one.
+        // Nearly every transaction has only this statement.
         if statement.text == "BEGIN" {
             return;
         }
@@ -134,21 +149,27 @@ impl Scanner<'_> {
             match effect {
                 Effect::Creates(object) => {
                     self.take_absent(&object);
-                    if is_replayed && !self.dropped.contains(&(object.kind.clone(), object.name.clone())) {
+
+                    let is_recreated = self.dropped.contains(&(object.kind.clone(), object.name.clone()));
+                    if is_replayed && !is_recreated {
                         self.found.created.push(object);
                     }
                 }
                 Effect::Drops(object) => {
-                    let existed = self.take_absent(&object);
-                    self.found.omitted.extend(existed);
+                    // An object that is dropped before any statement creates it existed at the time of the backup.
+                    if let Some(omitted) = self.take_absent(&object) {
+                        self.found.omitted.push(omitted);
+                    }
                     self.dropped.insert((object.kind, object.name));
                 }
             }
         }
     }
 
+    /// Detects an XA transaction that ends after the backup, but began before it.
     fn read_xa(&mut self, text: &str) {
-        match text.split(' ').collect::<Vec<_>>()[..] {
+        let words: Vec<&str> = text.split(' ').collect();
+        match words[..] {
             ["XA", "START", xid] => {
                 self.prepared.insert(xid.to_owned());
             }
@@ -162,40 +183,60 @@ impl Scanner<'_> {
         }
     }
 
-    /// The case of a name depends on its kind, and on `lower_case_table_names`.
+    /// Removes `object` from the absent objects, and returns it if it was one of them.
+    ///
+    /// The comparison ignores case, because the case of a name depends on its kind and on `lower_case_table_names`.
     fn take_absent(&mut self, object: &Object) -> Option<Object> {
-        let index = self.absent.iter().position(|it| {
-            it.kind == object.kind
-                && it.schema.eq_ignore_ascii_case(&object.schema)
-                && it.name.eq_ignore_ascii_case(&object.name)
+        let index = self.absent.iter().position(|absent| {
+            absent.kind == object.kind
+                && absent.schema.eq_ignore_ascii_case(&object.schema)
+                && absent.name.eq_ignore_ascii_case(&object.name)
         })?;
         Some(self.absent.remove(index))
     }
 
+    /// Fails if the target is not between the end of the backup and the end of the logs of the member `source`.
     fn check_target(&self, source: &str) -> Result<(), Message> {
         const OLDER: &str = "name an older backup with --from";
         const LAG: &str = "if that member lags, wait for it";
-        let ends = |time: Option<Timestamp>| {
-            time.map(|time| format!(" (until {})", show_time(time)))
-                .unwrap_or_default()
-        };
-        let backup = format!("the backup{}", ends(self.found.backup_time));
-        let logs = format!("the logs of {source}{}", ends(self.last_kept));
 
-        match (self.target, &self.found.first_later) {
-            (Target::Gtid(gtid), _) if self.backup.contains(gtid) => {
-                Err(Message::new(format!("{backup} already has {gtid}")).with_hint(OLDER))
+        let backup = format!("the backup{}", until_suffix(self.found.backup_time));
+        let logs = format!("the logs of {source}{}", until_suffix(self.last_kept));
+
+        match self.target {
+            Target::Gtid(gtid) => {
+                if self.backup.contains(gtid) {
+                    return Err(Message::new(format!("{backup} already has {gtid}")).with_hint(OLDER));
+                }
+                if self.found.first_later.is_none() {
+                    let hint = format!("look it up with 'mysql-ha-agent restore --find SCHEMA.TABLE'; {LAG}");
+                    return Err(Message::new(format!("{logs} do not have {gtid}")).with_hint(hint));
+                }
             }
-            (Target::Gtid(gtid), None) => Err(Message::new(format!("{logs} do not have {gtid}")).with_hint(format!(
-                "look it up with 'mysql-ha-agent restore --find SCHEMA.TABLE'; {LAG}"
-            ))),
-            (Target::Time(time), None) => Err(Message::new(format!("{logs} do not reach {}", show_time(*time)))
-                .with_hint(format!("check the date and the time zone; {LAG}"))),
-            (Target::Time(time), Some(later)) if self.backup.contains(&later.gtid) || self.last_kept.is_none() => {
-                let problem = format!("{backup} is not older than {}", show_time(*time));
-                Err(Message::new(problem).with_hint(format!("check the date and the time zone, or {OLDER}")))
+            Target::Time(time) => {
+                let Some(first_later) = &self.found.first_later else {
+                    let problem = format!("{logs} do not reach {}", show_time(*time));
+                    return Err(Message::new(problem).with_hint(format!("check the date and the time zone; {LAG}")));
+                };
+
+                let is_before_logs = self.last_kept.is_none();
+                if self.backup.contains(&first_later.gtid) || is_before_logs {
+                    let problem = format!("{backup} is not older than {}", show_time(*time));
+                    return Err(
+                        Message::new(problem).with_hint(format!("check the date and the time zone, or {OLDER}"))
+                    );
+                }
             }
-            _ => Ok(()),
+            Target::Backup | Target::Present => {}
         }
+        Ok(())
+    }
+}
+
+/// Returns ` (until TIME)` for a message, or nothing if the time is unknown.
+fn until_suffix(time: Option<Timestamp>) -> String {
+    match time {
+        Some(time) => format!(" (until {})", show_time(time)),
+        None => String::new(),
     }
 }

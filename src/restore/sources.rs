@@ -37,11 +37,9 @@ impl Source {
     ) -> Result<Self, RestoreError> {
         let target = own_target(config).at(&member.address)?;
         let mut conn = peer::connect(&target, &member.server_uuid, STATEMENT_TIMEOUT).await?;
-        conn.run(
-            &format!("DO WAIT_FOR_EXECUTED_GTID_SET('{awaited}', {LAG_ALLOWANCE})"),
-            STATEMENT_TIMEOUT,
-        )
-        .await?;
+
+        let wait = format!("DO WAIT_FOR_EXECUTED_GTID_SET('{awaited}', {LAG_ALLOWANCE})");
+        conn.run(&wait, STATEMENT_TIMEOUT).await?;
 
         let logs = Logs::list(&mut conn, target.clone()).await?;
         Ok(Self {
@@ -58,8 +56,8 @@ impl Source {
         Self::read(config, name, &topology.members[name], &GtidSet::new()).await
     }
 
-    /// Returns whether its logs have everything that follows `gtids`.
-    pub(super) fn continues(&self, gtids: &GtidSet) -> bool {
+    /// Returns whether this member has purged no transaction that follows `gtids`.
+    pub(super) fn has_logs_after(&self, gtids: &GtidSet) -> bool {
         gtids.contains(&self.logs.purged)
     }
 }
@@ -86,19 +84,24 @@ impl Sources {
 
         let mut all: Vec<Source> = answers.into_iter().flatten().collect();
         all.push(primary);
+
+        // Move the lagging replicas to the end. The sort is stable.
         all.sort_by_key(|source| !source.logs.executed.contains(&present));
         Ok(Self { present, all })
     }
 
-    /// Returns the member that lacks the fewest transactions, not counting those in `known`.
+    /// Returns the member whose logs lack the fewest transactions, not counting those in `known`.
     pub(super) fn most_complete(&self, known: &GtidSet) -> &Source {
         let wanted = self.present.subtract(known);
-        let missing = |source: &&Source| {
-            wanted
-                .subtract(&source.logs.executed.subtract(&source.logs.purged))
-                .count()
+        let count_missing = |source: &&Source| {
+            let in_logs = source.logs.executed.subtract(&source.logs.purged);
+            wanted.subtract(&in_logs).count()
         };
-        self.all.iter().min_by_key(missing).expect("the primary is a source")
+
+        self.all
+            .iter()
+            .min_by_key(count_missing)
+            .expect("the primary is a source")
     }
 }
 
@@ -107,10 +110,15 @@ fn has_complete_logs(snapshot: &ClusterSnapshot, name: &str) -> bool {
     let Some(server) = snapshot.agents.get(name).and_then(|agent| agent.record.server.as_ref()) else {
         return false;
     };
-    let faults = [
+
+    let logging_problems = [
         IneligibleKind::Filters,
         IneligibleKind::BinaryLog,
         IneligibleKind::SeveralSources,
     ];
-    server.errant.is_empty() && !server.ineligible.iter().any(|problem| faults.contains(&problem.kind))
+    let has_logging_problem = server
+        .ineligible
+        .iter()
+        .any(|problem| logging_problems.contains(&problem.kind));
+    server.errant.is_empty() && !has_logging_problem
 }

@@ -1,6 +1,6 @@
 //! The point to which a restore goes, and the times that an operator types.
 
-use jiff::civil::{DateTime, Time};
+use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 
@@ -66,29 +66,37 @@ pub(crate) fn parse_time(text: &str) -> Result<Timestamp, TargetError> {
     time_as_of(text, &ZonedDateTime::now())
 }
 
+/// Parses a time, and takes a missing date or time zone from `now`.
 fn time_as_of(text: &str, now: &ZonedDateTime) -> Result<Timestamp, TargetError> {
     if let Ok(time) = text.parse() {
         return Ok(time);
     }
 
-    // The parser of a time would ignore an offset, and take a transaction's number for hours and minutes.
-    let is_time_of_day = text.contains(':') && text.chars().all(|it| it.is_ascii_digit() || ":.".contains(it));
-    let local: Option<DateTime> = if is_time_of_day {
-        format!("{text:0>5}")
-            .parse::<Time>()
-            .ok()
-            .map(|time| now.date().to_datetime(time))
-    } else if text.contains('-') && !text.contains('[') {
-        text.parse().ok()
-    } else {
-        None
-    };
-
-    let local = local.ok_or(TargetError::NotATime)?;
+    let local = parse_local(text, now.date()).ok_or(TargetError::NotATime)?;
     now.time_zone()
         .to_ambiguous_timestamp(local)
         .unambiguous()
         .map_err(|_| TargetError::Ambiguous)
+}
+
+/// Parses a time without an offset. A time of day is on `today`. Returns `None` for any other text.
+fn parse_local(text: &str, today: Date) -> Option<DateTime> {
+    // Check the form first. The parser of `Time` would ignore an offset, and take a transaction's number for hours and
+    // minutes.
+    let is_time_character = |character: char| character.is_ascii_digit() || ":.".contains(character);
+    let is_time_of_day = text.contains(':') && text.chars().all(is_time_character);
+    if is_time_of_day {
+        // Pad 9:05 to 09:05.
+        let time: Time = format!("{text:0>5}").parse().ok()?;
+        return Some(today.to_datetime(time));
+    }
+
+    let has_date = text.contains('-');
+    let has_zone_name = text.contains('[');
+    if !has_date || has_zone_name {
+        return None;
+    }
+    text.parse().ok()
 }
 
 /// Writes a time in this host's time zone, in a form that [`parse_time`] reads.

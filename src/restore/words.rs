@@ -4,19 +4,24 @@
 pub(super) fn mentions(text: &str, name: &str) -> bool {
     let text = text.to_lowercase();
     let name = name.to_lowercase().replace('`', "``");
-    text.match_indices(&name)
-        .any(|(at, _)| !text[..at].ends_with(is_word_part) && !text[at + name.len()..].starts_with(is_word_part))
+
+    text.match_indices(&name).any(|(start, _)| {
+        let before = &text[..start];
+        let after = &text[start + name.len()..];
+        !before.ends_with(is_word_part) && !after.starts_with(is_word_part)
+    })
 }
 
 /// Returns the identifier with which `text` begins, without its backticks.
 pub(super) fn leading_identifier(text: &str) -> String {
     let Some(quoted) = text.strip_prefix('`') else {
-        return text.chars().take_while(|it| is_word_part(*it)).collect();
+        return text.chars().take_while(|character| is_word_part(*character)).collect();
     };
 
-    // No identifier contains NUL.
+    // No identifier contains NUL, so it can stand in for an escaped backtick while we look for the closing one.
     let escaped = quoted.replace("``", "\0");
-    escaped.split('`').next().unwrap_or_default().replace('\0', "`")
+    let name = escaped.split('`').next().unwrap_or_default();
+    name.replace('\0', "`")
 }
 
 fn is_word_part(character: char) -> bool {

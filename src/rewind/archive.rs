@@ -47,32 +47,41 @@ pub(super) fn save_rewound(
     let dir = state_dir.join("rewound");
     private::create_dir(&dir)?;
     remove_oldest(&dir)?;
-    let size = cut.head + (cut.whole - cut.at);
+
+    let rewound_bytes = cut.whole - cut.at;
+    let size = cut.head + rewound_bytes;
     if size > copy_budget(&dir) {
         return Err(SaveError::TooLarge { bytes: size });
     }
+
     let path = dir.join(name);
     let written =
-        private::create_new(&path).and_then(|to| excerpt(file, cut.head, &[(cut.at, cut.whole)], to, cancelled));
-    if written.is_err() {
+        private::create_new(&path).and_then(|copy| excerpt(file, cut.head, &[(cut.at, cut.whole)], copy, cancelled));
+    if let Err(error) = written {
         let _ = fs::remove_file(&path);
+        return Err(error.into());
     }
-    written?;
+
     File::open(&dir)?.sync_all()?;
     Ok(path)
 }
 
-/// File names start with a timestamp, so they sort by age.
+/// Makes room for one more copy, by removing the oldest ones beyond [`MAX_ARCHIVES`] or [`MAX_EARLIER_BYTES`].
 fn remove_oldest(dir: &Path) -> io::Result<()> {
-    let mut archives: Vec<PathBuf> = fs::read_dir(dir)?
-        .map(|entry| entry.map(|entry| entry.path()))
-        .collect::<io::Result<_>>()?;
+    let mut archives = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        archives.push(entry?.path());
+    }
+
+    // File names start with a timestamp, so they sort by age.
     archives.sort();
-    let mut bytes = 0;
-    for (newer, old) in archives.iter().rev().enumerate() {
-        bytes += fs::symlink_metadata(old)?.len();
-        if newer + 1 >= MAX_ARCHIVES || bytes > MAX_EARLIER_BYTES {
-            fs::remove_file(old)?;
+    let newest_first = archives.iter().rev();
+
+    let mut total_bytes = 0;
+    for (count, archive) in (1..).zip(newest_first) {
+        total_bytes += fs::symlink_metadata(archive)?.len();
+        if count >= MAX_ARCHIVES || total_bytes > MAX_EARLIER_BYTES {
+            fs::remove_file(archive)?;
         }
     }
     Ok(())

@@ -24,7 +24,7 @@ use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::rule::RewindRule;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::recovery::rewind::{
-    Cut, LastSeen, NoRewind, StartedOn, StoppedServer, WriteConditions, check_local_state, cut,
+    Cut, LastSeen, NoRewind, StartedOn, StoppedServer, Tail, WriteConditions, check_local_state, cut,
 };
 
 /// Read buffer size in bytes.
@@ -78,34 +78,11 @@ pub struct Done {
 /// # Errors
 /// The state file is missing or unreadable, mysqld is running, or the index names no binlog.
 pub fn find(state_dir: &Path) -> Result<StoppedBinlog, NoRewind> {
-    let seen = match store::last_seen(state_dir).try_read() {
-        Ok(Some(seen)) => seen,
-        Ok(None) => {
-            let why = Message::new(format!(
-                "the agent has not recorded this server in {}",
-                state_dir.display()
-            ))
-            .with_hint("run the agent while mysqld is up; if this persists, check 'journalctl -u mysql-ha-agent'");
-            return Err(match store::member(state_dir).try_read() {
-                // The server is unmanaged.
-                Ok(None) => NoRewind::nothing(RewindRule::NoStateFile, why),
-                _ => NoRewind::refused(RewindRule::NoStateFile, why),
-            });
-        }
-        Err(error) => {
-            return Err(NoRewind::refused(
-                RewindRule::NoStateFile,
-                error.message().context("cannot read the agent's state file"),
-            ));
-        }
-    };
-    let refused = |error: DatadirError| match error {
-        DatadirError::InUse { .. } => NoRewind::refused(RewindRule::StillRunning, error.to_string()),
-        _ => NoRewind::refused(RewindRule::UnreadableDatadir, error.to_string()),
-    };
-    let stopped = stopped(&seen.files).map_err(refused)?;
-    let file =
-        datadir::newest_binary_log(Path::new(&seen.files.index), Path::new(&seen.files.datadir)).map_err(refused)?;
+    let seen = read_last_seen(state_dir)?;
+    let stopped = wait_until_stopped(&seen.files).map_err(datadir_refusal)?;
+
+    let index = Path::new(&seen.files.index);
+    let file = datadir::newest_binary_log(index, Path::new(&seen.files.datadir)).map_err(datadir_refusal)?;
     Ok(StoppedBinlog {
         seen,
         file,
@@ -113,18 +90,47 @@ pub fn find(state_dir: &Path) -> Result<StoppedBinlog, NoRewind> {
     })
 }
 
+/// Reads what the agent last recorded about the server. Fails if that state file is missing or unreadable.
+fn read_last_seen(state_dir: &Path) -> Result<LastSeen, NoRewind> {
+    let recorded = store::last_seen(state_dir).try_read().map_err(|error| {
+        let why = error.message().context("cannot read the agent's state file");
+        NoRewind::refused(RewindRule::NoStateFile, why)
+    })?;
+    if let Some(seen) = recorded {
+        return Ok(seen);
+    }
+
+    let problem = format!("the agent has not recorded this server in {}", state_dir.display());
+    let why = Message::new(problem)
+        .with_hint("run the agent while mysqld is up; if this persists, check 'journalctl -u mysql-ha-agent'");
+
+    let is_unmanaged = matches!(store::member(state_dir).try_read(), Ok(None));
+    if is_unmanaged {
+        return Err(NoRewind::nothing(RewindRule::NoStateFile, why));
+    }
+    Err(NoRewind::refused(RewindRule::NoStateFile, why))
+}
+
+fn datadir_refusal(error: DatadirError) -> NoRewind {
+    let rule = match error {
+        DatadirError::InUse { .. } => RewindRule::StillRunning,
+        _ => RewindRule::UnreadableDatadir,
+    };
+    NoRewind::refused(rule, error.to_string())
+}
+
 /// How long to wait for a killed mysqld to exit. systemd waits before restarting it, but scripts and `mysqld_safe` may
 /// not. A mysqld that starts without the rewind diverges (seen 0.3 s after a SIGKILL).
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
+const EXIT_POLL: Duration = Duration::from_millis(20);
 
-fn stopped(files: &ServerFiles) -> Result<Stopped, DatadirError> {
+/// Waits up to [`EXIT_TIMEOUT`] for mysqld to exit, and returns the lock that keeps it from starting.
+fn wait_until_stopped(files: &ServerFiles) -> Result<Stopped, DatadirError> {
     let began = Instant::now();
     loop {
         match datadir::stopped(files) {
-            Err(DatadirError::InUse { .. }) if began.elapsed() < EXIT_TIMEOUT => {
-                std::thread::sleep(Duration::from_millis(20))
-            }
-            done => return done,
+            Err(DatadirError::InUse { .. }) if began.elapsed() < EXIT_TIMEOUT => std::thread::sleep(EXIT_POLL),
+            result => return result,
         }
     }
 }
@@ -146,10 +152,10 @@ impl StoppedBinlog {
     /// # Errors
     /// Why no rewind is possible.
     pub fn examine(&self, state_dir: &Path, cluster: &str) -> Result<OpenBinlog, NoRewind> {
-        let binlog =
-            datadir::open_for_rewind(&self.seen.files, &self.file).map_err(|error| self.not_understood(&error))?;
+        let binlog = datadir::open_for_rewind(&self.seen.files, &self.file).map_err(|error| self.unreadable(&error))?;
         let length = self.seek_to_start(&binlog)?;
-        let head = head::read(&binlog, length).map_err(|error| self.not_understood(&error))?;
+        let head = head::read(&binlog, length).map_err(|error| self.unreadable(&error))?;
+
         let file = self.file.display().to_string();
         let uuid = datadir::server_uuid(Path::new(&self.seen.files.datadir));
         let wrote = check_local_state(&StoppedServer {
@@ -164,6 +170,7 @@ impl StoppedBinlog {
             // This only selects the reason for not rewinding. An unreadable file gives the stricter one.
             copied: matches!(store::clone_state(state_dir).try_read(), Ok(Some(_))),
         })?;
+
         Ok(OpenBinlog {
             file: binlog,
             head,
@@ -192,26 +199,8 @@ impl StoppedBinlog {
                 format!("{} changed while it was being inspected", self.file.display()),
             ));
         }
-        let stalled = || {
-            NoRewind::refused(
-                RewindRule::DiskStalled,
-                format!(
-                    "the rewind of {} was cancelled because the disk stalled",
-                    self.file.display()
-                ),
-            )
-        };
-        let reader = BufReader::with_capacity(
-            BUFFER,
-            Cancellable {
-                file: &open.file,
-                cancelled,
-            },
-        );
-        let tail = tail::read(reader, length, &successor.executed, cancelled).map_err(|error| match cancelled() {
-            true => stalled(),
-            false => self.not_understood(&error),
-        })?;
+
+        let tail = self.read_tail(open, successor, cancelled)?;
         let cut = cut(
             &tail,
             &self.seen,
@@ -225,22 +214,12 @@ impl StoppedBinlog {
         if options.dry_run {
             return Ok(Done { cut, copy: None });
         }
-        let name = self.file.file_name().unwrap_or_default().to_string_lossy();
-        let name = format!("{}-{name}-{}", options.at, cut.at);
-        let copy =
-            save_rewound(options.state_dir, &name, &open.file, &cut, cancelled).map_err(|error| match cancelled() {
-                true => stalled(),
-                false => NoRewind::refused(
-                    RewindRule::CannotSave,
-                    error.message().context(format!(
-                        "cannot save the in-flight transactions in {}",
-                        options.state_dir.display()
-                    )),
-                ),
-            })?;
+
+        let copy = self.save_copy(open, &cut, options, cancelled)?;
         if cancelled() {
-            return Err(stalled());
+            return Err(self.stalled());
         }
+
         datadir::cut(&open.file, cut.at, length).map_err(|error| {
             NoRewind::refused(
                 RewindRule::CannotTruncate,
@@ -248,6 +227,51 @@ impl StoppedBinlog {
             )
         })?;
         Ok(Done { cut, copy: Some(copy) })
+    }
+
+    /// Scans the binlog for the transactions that the new primary lacks. The file's position must be at its start.
+    fn read_tail(
+        &self,
+        open: &OpenBinlog,
+        successor: &Successor,
+        cancelled: &(dyn Fn() -> bool + Sync),
+    ) -> Result<Tail, NoRewind> {
+        let file = Cancellable {
+            file: &open.file,
+            cancelled,
+        };
+        let reader = BufReader::with_capacity(BUFFER, file);
+
+        match tail::read(reader, open.length, &successor.executed, cancelled) {
+            Ok(tail) => Ok(tail),
+            Err(_) if cancelled() => Err(self.stalled()),
+            Err(error) => Err(self.unreadable(&error)),
+        }
+    }
+
+    /// Durably saves the transactions that `cut` removes, and returns the copy's path.
+    fn save_copy(
+        &self,
+        open: &OpenBinlog,
+        cut: &Cut,
+        options: SaveOptions<'_>,
+        cancelled: &dyn Fn() -> bool,
+    ) -> Result<PathBuf, NoRewind> {
+        let state_dir = options.state_dir;
+        let name = self.file.file_name().unwrap_or_default().to_string_lossy();
+        let copy_name = format!("{}-{name}-{}", options.at, cut.at);
+
+        match save_rewound(state_dir, &copy_name, &open.file, cut, cancelled) {
+            Ok(path) => Ok(path),
+            Err(_) if cancelled() => Err(self.stalled()),
+            Err(error) => {
+                let problem = format!("cannot save the in-flight transactions in {}", state_dir.display());
+                Err(NoRewind::refused(
+                    RewindRule::CannotSave,
+                    error.message().context(problem),
+                ))
+            }
+        }
     }
 
     /// Records that mysqld may start on this binlog, and so may commit the transactions in it.
@@ -259,6 +283,7 @@ impl StoppedBinlog {
             path: self.file.display().to_string(),
             id: datadir::file_id(&self.file).ok(),
         };
+
         store::started_on(state_dir).write(&file).map_err(|error| {
             NoRewind::refused(
                 RewindRule::CannotRecordStart,
@@ -269,14 +294,22 @@ impl StoppedBinlog {
         })
     }
 
-    /// Returns the file's length.
+    /// Seeks to the start of `file`, and returns its length.
     fn seek_to_start(&self, mut file: &File) -> Result<u64, NoRewind> {
-        file.rewind()
-            .and_then(|()| Ok(file.metadata()?.len()))
-            .map_err(|error| self.not_understood(&error))
+        file.rewind().map_err(|error| self.unreadable(&error))?;
+        let metadata = file.metadata().map_err(|error| self.unreadable(&error))?;
+        Ok(metadata.len())
     }
 
-    fn not_understood(&self, why: &dyn std::fmt::Display) -> NoRewind {
+    fn stalled(&self) -> NoRewind {
+        let why = format!(
+            "the rewind of {} was cancelled because the disk stalled",
+            self.file.display()
+        );
+        NoRewind::refused(RewindRule::DiskStalled, why)
+    }
+
+    fn unreadable(&self, why: &dyn std::fmt::Display) -> NoRewind {
         NoRewind::refused(
             RewindRule::UnreadableBinlog,
             format!("cannot rewind {}: {why}", self.file.display()),
