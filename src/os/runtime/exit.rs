@@ -46,7 +46,7 @@ pub struct SubcommandError {
     pub(crate) exit: Exit,
     pub(crate) message: Message,
     /// Whether to tell the operator that nothing was changed. A caller that has made changes keeps only `message`.
-    changed_nothing: bool,
+    pub(crate) changed_nothing: bool,
 }
 
 impl SubcommandError {
