@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use fixtures::world::lease_length;
 use mysql_ha_agent::agent::cluster::coordination::Coordination;
 use mysql_ha_agent::agent::run::node_config;
 use mysql_ha_agent::agent::shared::{BusyFlag, BusyGuard, GuardFile, ServerCell, Shared, now};
@@ -22,7 +23,6 @@ use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::server::{Health, Heartbeat, Process};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::model::time::Moment;
-use mysql_ha_core::model::timing::lease_length;
 use mysql_ha_core::model::view::{LocalLease, View};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep};

@@ -18,7 +18,7 @@ use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{Restore, RestorePhase};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
-/// How long the primary gets to step down. The rest of [`rules::WRITE_STOP_LIMIT`] is left for the archive.
+/// How long the primary gets to step down. The rest of the core's `WRITE_STOP_LIMIT` is left for the archive.
 pub(super) const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A cutover that is ready to run.

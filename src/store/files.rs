@@ -20,7 +20,7 @@ pub(super) const LOCK: &str = "lock";
 
 const CLONE_HINT: &str = "run 'mysql-ha-agent rejoin --clone' on this host";
 
-/// The state that an agent leaves for the next agent process. Nothing else reads it.
+/// The state that an agent leaves for the next agent process. `bootstrap` also reads it.
 pub fn agent_state(config: &Config) -> StateFile<AgentState> {
     StateFile::json(RawFile::in_state_dir(&config.state_dir, "agent.json"))
         .with_journal(config)

@@ -8,6 +8,7 @@ use mysql_ha_agent::cli::args::Cli;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::Phases;
 use mysql_ha_core::readiness::Readiness;
+use strum::VariantArray;
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -127,7 +128,7 @@ fn every_reason_code_and_phase_is_listed() {
     let expected: Vec<&str> = reasons.iter().map(|reason| reason.code()).chain(phases).collect();
     assert_eq!(listed, expected);
     let runbook = read("docs/guides/troubleshooting.md");
-    for code in Readiness::ALL.iter().copied().map(Readiness::code) {
+    for code in Readiness::VARIANTS.iter().copied().map(Readiness::code) {
         assert!(
             runbook.contains(&format!("`{code}`")),
             "the readiness reason {code} is not in the runbook"

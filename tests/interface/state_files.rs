@@ -5,6 +5,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::time::Duration;
 
+use fixtures::reports::data_incarnation;
 use mysql_ha_agent::agent::cluster::renewal::mirror;
 use mysql_ha_agent::agent::effects::persistence::restore_server;
 use mysql_ha_agent::config::{self, Config};
@@ -277,7 +278,7 @@ async fn run_agent(config: &Config, reads: bool) -> Server {
 }
 
 async fn incarnation_after_restart(config: &Config) -> String {
-    run_agent(config, true).await.facts.unwrap().0.data_incarnation()
+    data_incarnation(&run_agent(config, true).await.facts.unwrap().0)
 }
 
 /// An interrupted clone leaves the server empty. Its vote must not count under the incarnation from before the clone.

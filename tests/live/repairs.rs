@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use mysql_ha_core::retry::REPAIR_CLEAN_STOP;
 use serde_json::Value;
 use support::test_bed::{LIMIT, TestBed, at_rest, lossless, renewed};
 use support::{Cluster, Kind, run, wait_for};
 
 use super::operator::status_reports;
+
+/// The delay before the agent restarts replication that stopped without an error.
+const CLEAN_STOP_DELAY: Duration = Duration::from_secs(30);
 
 /// Longer than the grace period for a cleanly stopped applier.
 const REPAIR_LIMIT: Duration = Duration::from_secs(90);
@@ -117,7 +119,7 @@ fn an_until_condition_outlasts_repairs_and_a_failover() {
         db3.execute(&["STOP REPLICA SQL_THREAD", &until]).await;
         db1.execute(&[&format!("SET gtid_next = '{mistake}'"), "DROP TABLE app.precious"])
             .await;
-        tokio::time::sleep(REPAIR_CLEAN_STOP.delay + Duration::from_secs(5)).await;
+        tokio::time::sleep(CLEAN_STOP_DELAY + Duration::from_secs(5)).await;
         let status = cluster.subcommand("db2", &["status"]).await.stdout;
         assert!(status.contains("UNTIL"), "{status}");
         db1.kill(Kind::Mysqld);
@@ -147,7 +149,7 @@ fn an_applier_is_not_restarted_under_a_backup() {
         let (cluster, db2) = (&bed.cluster, bed.cluster.host("db2"));
         db2.execute(&["STOP REPLICA SQL_THREAD"]).await;
         let _backup = db2.hold("LOCK INSTANCE FOR BACKUP").await;
-        tokio::time::sleep(REPAIR_CLEAN_STOP.delay + Duration::from_secs(3)).await;
+        tokio::time::sleep(CLEAN_STOP_DELAY + Duration::from_secs(3)).await;
         status_reports(
             cluster,
             "db3",

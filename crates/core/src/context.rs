@@ -172,7 +172,7 @@ impl<'a> Context<'a> {
     }
 
     /// Returns our attempts at this kind of action.
-    pub fn attempts(&self, kind: MysqlKind) -> Attempts<'a> {
+    pub(crate) fn attempts(&self, kind: MysqlKind) -> Attempts<'a> {
         Attempts {
             last: self.actions().last(kind),
             now: self.now,
@@ -480,7 +480,7 @@ impl<'a> Context<'a> {
 }
 
 /// Returns until when acknowledged heartbeats allow writes regardless of the lease, or `None` if they do not.
-pub fn failsafe_deadline(ctx: &Context<'_>) -> Option<Moment> {
+pub(crate) fn failsafe_deadline(ctx: &Context<'_>) -> Option<Moment> {
     let lease = ctx.view.lease.as_ref()?;
     let is_enabled = ctx.view.config.failsafe && !lease.failsafe_window.is_zero();
     if !is_enabled || !lease.writes_enabled || lease.inherited {

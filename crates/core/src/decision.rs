@@ -42,7 +42,7 @@ pub struct Outcome {
 
 impl Outcome {
     /// Creates an outcome without actions.
-    pub fn wait(role: Role, reason: Reason, detail: impl Into<Message>) -> Self {
+    pub(crate) fn wait(role: Role, reason: Reason, detail: impl Into<Message>) -> Self {
         Self {
             reason,
             detail: detail.into(),

@@ -84,7 +84,7 @@ pub fn damaged_records(snapshot: &ClusterSnapshot) -> impl Iterator<Item = Messa
 }
 
 /// Describes what keeps the clients of a running server from logging in, or from committing in reasonable time.
-pub fn poor_service(server: &ServerRecord) -> Vec<Message> {
+pub(crate) fn poor_service(server: &ServerRecord) -> Vec<Message> {
     let mut findings = Vec::new();
     if !server.healthy {
         return findings;

@@ -29,7 +29,7 @@ pub mod readiness;
 pub mod records;
 pub mod recovery;
 pub mod report;
-pub mod retry;
+mod retry;
 mod roles;
 pub mod standby;
 pub mod switchover;

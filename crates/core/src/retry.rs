@@ -15,9 +15,9 @@ use crate::model::time::Moment;
 /// Repairing replication. A transient error is over within seconds.
 pub(crate) const REPAIR: Retry = repair(secs(2));
 /// Restarting an applier that has stopped without an error. An operator or a backup may have stopped it.
-pub const REPAIR_CLEAN_STOP: Retry = repair(secs(30));
+pub(crate) const REPAIR_CLEAN_STOP: Retry = repair(secs(30));
 /// Starting mysqld's unit. systemd gets the first delay to restart it.
-pub const START_MYSQLD: Retry = repair(secs(5));
+pub(crate) const START_MYSQLD: Retry = repair(secs(5));
 /// Loading the semi-sync plugins, which is first tried at once. Usually a privilege or the library is missing.
 pub(crate) const LOAD_PLUGINS: Retry = repair(secs(10));
 
@@ -56,7 +56,7 @@ pub(crate) const REMOTE_FENCE: Retry = every(secs(1));
 /// Restarting a failing applier during an election. The error may be transient.
 pub(crate) const START_APPLIER: Retry = every(secs(5));
 /// Running `pre_promote` after a veto, or yielding the lead of an election again. The cause may have been fixed.
-pub const ELECTION_TURN: Retry = every(secs(10));
+pub(crate) const ELECTION_TURN: Retry = every(secs(10));
 /// A switchover whose last attempt blocked writes. Applications need time to recover.
 pub(crate) const SWITCHOVER: Retry = every(secs(4));
 /// A switchover that found a blocking session before writes were affected.
@@ -97,7 +97,7 @@ fn after_failure(failure: &Failure) -> Option<Retry> {
 }
 
 /// The number of regular attempts at a repair.
-pub const TRIES: u32 = 5;
+pub(crate) const TRIES: u32 = 5;
 /// The delay after those, in case the cause is fixed elsewhere. Messages state it as "every 10 minutes".
 const AFTER_GIVING_UP: Duration = secs(600);
 /// How long a fault must be absent before a recurrence counts as a new fault.
@@ -107,9 +107,9 @@ const REPORT_FOR: Duration = secs(30);
 
 /// A retry policy: how long after one attempt the next is due.
 #[derive(Debug, Clone, Copy)]
-pub struct Retry {
+pub(crate) struct Retry {
     /// The delay, before any doubling.
-    pub delay: Duration,
+    pub(crate) delay: Duration,
     /// How many attempts double the delay.
     doublings: u32,
     /// The delay after further attempts.
@@ -166,7 +166,7 @@ pub(crate) fn is_forgotten(tries: u32, seen: Moment, now: Moment) -> bool {
 
 /// The attempts at one kind of action, of which the last counts. [`super::context::Context::attempts`] returns this.
 #[derive(Debug, Clone, Copy)]
-pub struct Attempts<'a> {
+pub(crate) struct Attempts<'a> {
     pub(super) last: Option<&'a Returned>,
     pub(super) now: Moment,
 }
@@ -175,7 +175,7 @@ impl<'a> Attempts<'a> {
     /// Ignores an attempt that was already running when the rule first asked, at `requested`. That time must not move
     /// until there is a result.
     #[must_use]
-    pub fn since(self, requested: Moment) -> Self {
+    pub(crate) fn since(self, requested: Moment) -> Self {
         Self {
             last: self.last.filter(|last| last.id >= ActionId(requested)),
             ..self
@@ -183,7 +183,7 @@ impl<'a> Attempts<'a> {
     }
 
     /// Returns the time of success, or the failure. `None` until an attempt has returned.
-    pub fn result(self) -> Option<Result<Moment, &'a Failure>> {
+    pub(crate) fn result(self) -> Option<Result<Moment, &'a Failure>> {
         self.last.map(|last| last.result.as_ref().copied())
     }
 
@@ -213,7 +213,7 @@ impl<'a> Attempts<'a> {
     }
 
     /// Returns whether an attempt returned less than `interval` ago.
-    pub fn returned_within(self, interval: Duration) -> bool {
+    pub(crate) fn returned_within(self, interval: Duration) -> bool {
         self.returned_at().is_some_and(|at| self.now.since(at) < interval)
     }
 

@@ -365,8 +365,6 @@ mod tests {
     use crate::agent::run;
     use crate::config::Config;
     use mysql_ha_core::decision::{self, Decision};
-    use mysql_ha_core::model::reason::Reason;
-    use mysql_ha_core::model::records::Role;
     use mysql_ha_core::model::rule::Rule;
 
     fn with_period(period: &str) -> Config {
@@ -376,7 +374,7 @@ mod tests {
     fn primary() -> Decision {
         Decision {
             rule: Rule::SteadyPrimary,
-            outcome: decision::Outcome::wait(Role::Primary, Reason::Primary, ""),
+            outcome: fixtures::world::primary().step().outcome,
             epoch: 1,
             heartbeat_write: true,
             lag: decision::Lag::ByHeartbeat(Duration::from_secs(1)),

@@ -225,13 +225,14 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::operations::tests::{at, switched};
+    use crate::operations::tests::at;
     use crate::os::clock;
+    use fixtures::reports::status;
+    use fixtures::world::{NOW, replica};
     use mysql_ha_core::model::reason::Reason;
     use mysql_ha_core::model::records::{MemberState, Role};
-    use mysql_ha_core::model::snapshot::{ClusterSnapshot, Node};
+    use mysql_ha_core::model::snapshot::{ClusterSnapshot, Node, Session};
     use mysql_ha_core::readiness::{Ages, Forecast};
-    use mysql_ha_core::report::status::status;
 
     fn status_with_max_age(snapshot: &ClusterSnapshot, second: u32, max_age: u64) -> Status {
         let max_age = Duration::from_secs(max_age);
@@ -244,6 +245,22 @@ mod tests {
                 fresh_within: max_age,
             },
         )
+    }
+
+    fn with_forecast(mut status: Status, forecast: Forecast) -> Status {
+        if let Some(finding) = forecast.finding() {
+            status.warnings.insert(0, finding);
+        }
+        status.failover = Some(forecast);
+        status
+    }
+
+    /// Like [`crate::operations::tests::switched`], with a live ZooKeeper session.
+    fn switched(reason: &str) -> ClusterSnapshot {
+        ClusterSnapshot {
+            session: replica().view.snapshot.session,
+            ..crate::operations::tests::switched(reason)
+        }
     }
 
     fn status_at(snapshot: &ClusterSnapshot, second: u32) -> Status {
@@ -284,7 +301,7 @@ mod tests {
             would_be_lost: None,
             estimated_ms: None,
         };
-        let status = status_with_max_age(&snapshot, 32, 30).with_failover(forecast);
+        let status = with_forecast(status_with_max_age(&snapshot, 32, 30), forecast);
         let plain = text(&status, false);
         insta::assert_snapshot!(plain, @r"
         !  db1: changing the source to db2
@@ -382,7 +399,7 @@ mod tests {
             would_be_lost: Some(0),
             estimated_ms: Some(0),
         };
-        let status = status_at(&healthy_cluster(), 11).with_failover(forecast);
+        let status = with_forecast(status_at(&healthy_cluster(), 11), forecast);
         assert!(status.healthy, "{status:?}");
         insta::assert_snapshot!(text(&status, false), @r"
         cluster c   epoch 2   primary db2   since 2026-11-30T10:00:10.000Z (switchover)
@@ -427,7 +444,7 @@ mod tests {
             estimated_ms: None,
         };
 
-        let output = text(&status_at(&snapshot, 11).with_failover(forecast), false);
+        let output = text(&with_forecast(status_at(&snapshot, 11), forecast), false);
         assert!(output.lines().all(|line| line.chars().count() <= 100), "{output}");
         for fact in gtids
             .iter()
@@ -534,7 +551,11 @@ mod tests {
 
     #[test]
     fn stale_status_shows_its_age() {
-        let status = status_at(&switched("following"), 12).mark_stale(Some(Duration::from_millis(12_400)));
+        let mut snapshot = switched("following");
+        snapshot.session = Session::Lost {
+            since: NOW - Duration::from_millis(12_400),
+        };
+        let status = status_at(&snapshot, 12);
         let expected = "!  ZooKeeper unavailable for 12 s: showing the last known state";
         assert_eq!(text(&status, false).lines().next(), Some(expected));
         assert!(!status.healthy);

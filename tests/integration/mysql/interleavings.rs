@@ -1,5 +1,6 @@
 //! Reproduces the MySQL behaviour behind `docs/internals/hazards.md` on real servers, and verifies the countermeasures.
 
+use fixtures::reports::data_incarnation;
 use mysql_ha_agent::mysql::connection::Connection;
 use mysql_ha_agent::mysql::facts::Reading;
 use mysql_ha_agent::mysql::fencing::fence::Fenced;
@@ -124,7 +125,7 @@ async fn restart_risks_are_detected() {
         ..facts(&server).await
     };
     assert_eq!(
-        (keeps.data_incarnation().as_str(), keeps.synced_commits),
+        (data_incarnation(&keeps).as_str(), keeps.synced_commits),
         ("boot", true)
     );
     server.root_runs(&["SET GLOBAL sync_binlog=0"]).await;
@@ -136,7 +137,7 @@ async fn restart_risks_are_detected() {
         ..facts(&server).await
     };
     assert_eq!(
-        (loses.data_incarnation().as_str(), loses.synced_commits),
+        (data_incarnation(&loses).as_str(), loses.synced_commits),
         ("boot/start/pid", true)
     );
 }
@@ -207,7 +208,8 @@ async fn semi_sync_times_out_by_default() {
     act(&server, MysqlAction::AwaitAcknowledgements { count: 1 })
         .await
         .unwrap();
-    assert!(semi_sync().await.waits_for(1));
+    let source = semi_sync().await.source.unwrap();
+    assert!(source.on && source.strict && source.count >= 1);
     let settings = "CONCAT_WS(' ', @@global.rpl_semi_sync_source_timeout, @@global.rpl_semi_sync_source_wait_no_replica, \
                     @@global.rpl_semi_sync_source_wait_point, @@global.rpl_semi_sync_source_wait_for_replica_count)";
     assert_eq!(server.value(settings).await, "4294967295 1 AFTER_SYNC 1");

@@ -20,7 +20,6 @@ use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{AgentRecord, Incident, Lease, Progress, SwitchoverRequest, Vote};
 use mysql_ha_core::model::snapshot::{ClusterSnapshot, Node, Session};
 use mysql_ha_core::model::time::{Moment, Wall};
-use mysql_ha_core::model::timing::lease_length;
 use support::zookeeper::*;
 use tokio::runtime;
 use tokio::time::timeout;
@@ -437,7 +436,7 @@ async fn cancelled_claim_counts_from_its_send_time() {
     );
     let lease = a.keeper.lease().borrow().clone().unwrap();
     assert!(
-        lease.epoch == 1 && lease.until <= gave_up + lease_length(Duration::from_secs(20)),
+        lease.epoch == 1 && lease.until <= gave_up + fixtures::world::lease_length(Duration::from_secs(20)),
         "{lease:?}"
     );
 }

@@ -7,6 +7,7 @@ use std::process::Command;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::readiness::Readiness;
 use serde_json::Value;
+use strum::VariantArray;
 use support::doc_blocks::block_in;
 
 use super::metrics::{families, full};
@@ -115,7 +116,7 @@ fn alerts_use_existing_reasons() {
         .map(|rest| rest.split('"').nth(1).unwrap());
     for reason in reasons.flat_map(|reasons| reasons.split('|')) {
         assert!(
-            Readiness::ALL.iter().any(|readiness| readiness.code() == reason),
+            Readiness::VARIANTS.iter().any(|readiness| readiness.code() == reason),
             "{reason}"
         );
     }

@@ -28,7 +28,7 @@ use crate::quorum;
 use crate::records::topology::new_member;
 
 /// How long the agents keep the writes stopped for a subcommand that may have died.
-pub const WRITE_STOP_LIMIT: Duration = Duration::from_secs(15);
+pub(crate) const WRITE_STOP_LIMIT: Duration = Duration::from_secs(15);
 
 /// Keeps a server that is being restored out of replication and elections.
 pub(crate) fn suspend(ctx: &Context<'_>) -> Option<Outcome> {

@@ -106,7 +106,7 @@ struct Assignment {
 }
 
 /// Owns the controller, and turns each of its decisions into a [`Step`].
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Dispatcher {
     controller: Controller,
     /// The state that has been submitted for writing.
@@ -134,11 +134,6 @@ impl Dispatcher {
             self.inherited = None;
         }
         current.or_else(|| self.inherited.clone())
-    }
-
-    /// Returns the previous process's lease, until this one has held its own.
-    pub fn inherited(&self) -> Option<&LocalLease> {
-        self.inherited.as_ref()
     }
 
     /// Returns when `failover.cooldown` ends, if it is running.

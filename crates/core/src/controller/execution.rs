@@ -225,3 +225,34 @@ impl Execution {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::retry::Attempts;
+
+    #[test]
+    fn result_of_an_action_that_was_already_running_does_not_answer_a_later_request() {
+        let ms = Duration::from_millis;
+        let started = Moment(1);
+        let now = started + ms(20);
+        let mut server = Server::default();
+        let running = Execution::start(&mut server, ActionId(started), MysqlAction::CheckBlockers, started);
+        let read = ReadBack {
+            sent: now,
+            facts: None,
+            fence_report: None,
+        };
+        running.finish(&mut server, Ok(ActionResult::Done), read, now);
+
+        let attempts = Attempts {
+            last: server.actions.last(MysqlKind::CheckBlockers),
+            now,
+        };
+        assert_eq!(attempts.since(started).result(), Some(Ok(now)));
+        assert_eq!(attempts.since(started + ms(10)).result(), None);
+        assert!(attempts.returned_within(ms(10)));
+    }
+}

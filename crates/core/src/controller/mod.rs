@@ -124,7 +124,7 @@ impl State {
 
 /// Makes all of the agent's decisions. It has no clock and does no I/O.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Controller {
+pub(crate) struct Controller {
     state: State,
     local: LocalState,
     /// In `observe` mode, the topology that adoption would create.
@@ -133,7 +133,7 @@ pub struct Controller {
 
 impl Controller {
     /// Creates the controller of a restarted agent.
-    pub fn restore(persisted: DurableState) -> Self {
+    pub(crate) fn restore(persisted: DurableState) -> Self {
         Self {
             local: LocalState::restore(persisted),
             ..Self::default()
@@ -141,7 +141,7 @@ impl Controller {
     }
 
     /// Returns the state that must survive an agent restart.
-    pub fn persisted(&self) -> DurableState {
+    pub(crate) fn persisted(&self) -> DurableState {
         self.local.persisted()
     }
 
@@ -154,7 +154,7 @@ impl Controller {
     ///
     /// # Panics
     /// If the decision violates a safety invariant.
-    pub fn step(&mut self, view: &View, now: Moment) -> Decision {
+    pub(crate) fn step(&mut self, view: &View, now: Moment) -> Decision {
         if view.config.mode != Mode::Observe {
             return self.decide(&Context { view, now });
         }

@@ -15,7 +15,7 @@ use crate::model::time::Moment;
 
 /// Consecutive failures and successes. Not persisted, so a restarted agent starts from zero.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Counters {
+pub(crate) struct Counters {
     failures: u32,
     successes: u32,
     /// Set by [`Counters::never_failed`], and cleared by the first failure.
@@ -115,7 +115,7 @@ impl Counters {
     }
 
     /// Returns whether there were enough consecutive successes to re-enable semi-sync.
-    pub fn may_restore(&self, policy: Policy) -> bool {
+    pub(crate) fn may_restore(&self, policy: Policy) -> bool {
         self.never_failed || self.successes >= policy.times.unwrap_or(0)
     }
 
@@ -245,6 +245,8 @@ mod tests {
 
     #[test]
     fn new_primary_needs_no_successes_before_the_first_failure() {
+        assert!(!Counters::default().may_restore(POLICY));
+
         let mut counters = Counters::never_failed();
         assert!(counters.may_restore(POLICY));
         run(&mut counters, true, 0, &[true, false]);

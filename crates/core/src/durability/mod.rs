@@ -2,7 +2,7 @@
 
 mod ack_count;
 pub(super) mod acks;
-pub mod counters;
+pub(crate) mod counters;
 pub(crate) mod eviction;
 pub(crate) mod history;
 pub(super) mod members;

@@ -25,7 +25,7 @@ use crate::model::records::{Report, Role, Topology};
 use crate::model::time::Moment;
 
 /// How long a disconnected replica still counts. Longer than the ten minutes for which MySQL 8.4 retries by default.
-pub const RETENTION: Duration = Duration::from_secs(15 * 60);
+const RETENTION: Duration = Duration::from_secs(15 * 60);
 
 /// The fix that `status`, `check` and the log suggest.
 pub const HINT: &str =
@@ -33,7 +33,7 @@ pub const HINT: &str =
 
 /// The unmanaged replicas for which the ack count is raised.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Tracker {
+pub(crate) struct Tracker {
     /// When each was first seen disconnected; `None` while it is connected.
     replicas: BTreeMap<String, Option<Moment>>,
     /// When `replicas` last changed.
@@ -46,7 +46,7 @@ pub struct Tracker {
 
 impl Tracker {
     /// Restores the result of [`Tracker::persisted`].
-    pub fn restore(replicas: Vec<String>) -> Self {
+    pub(crate) fn restore(replicas: Vec<String>) -> Self {
         Self {
             replicas: replicas.into_iter().map(|id| (id, None)).collect(),
             ..Self::default()
@@ -60,7 +60,7 @@ impl Tracker {
 
     /// Returns the ack count that MySQL needs to guarantee `members` acknowledgements from the sync set. 0, which
     /// disables semi-sync, stays 0.
-    pub fn ack_count(&self, members: u32) -> u32 {
+    pub(crate) fn ack_count(&self, members: u32) -> u32 {
         if members == 0 {
             0
         } else {
@@ -287,4 +287,15 @@ pub(crate) fn disconnect_stalled(ctx: &Context<'_>, tracker: &mut Tracker) -> Op
     };
     let text = "commits wait only for unmanaged semi-sync replicas; disconnecting them";
     Some(Outcome::wait(Role::Primary, Reason::Blocked, text).mysql(action))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_restored_replica_raises_the_ack_count() {
+        assert_eq!(Tracker::restore(vec!["a".into()]).ack_count(1), 2);
+        assert_eq!(Tracker::restore(vec!["a".into(), "b".into()]).ack_count(1), 3);
+    }
 }

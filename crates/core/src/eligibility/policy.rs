@@ -55,7 +55,7 @@ use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
 
 /// The maximum validity of a statement that enables writes, however long the lease is.
-pub const ENABLE_WRITES_WITHIN: Duration = Duration::from_secs(5);
+pub(crate) const ENABLE_WRITES_WITHIN: Duration = Duration::from_secs(5);
 
 /// Why this agent must not promote its server now.
 pub(crate) type Blocker = (Reason, Message);

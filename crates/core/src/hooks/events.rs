@@ -172,11 +172,6 @@ impl HookTracker {
         }
     }
 
-    /// Returns the epoch to persist: that of the last `post_promote` without a `post_demote`.
-    pub fn term(&self) -> Option<u64> {
-        self.term
-    }
-
     /// Updates the state and returns the hook that is due, if any.
     pub fn observe(&mut self, ctx: &Context<'_>, decision: &Decision) -> Option<Call> {
         self.record_primary(ctx);

@@ -22,5 +22,6 @@ mod tests;
 pub use self::commit::{Commit, writes_lease};
 pub use self::keeper::{Connection, Event, Keeper, LeaseNode, Operation, ReadResult, Step, writable_until};
 pub use self::outcome::{Outcome, Refusal};
-pub use self::renew::{MASTER_VERSION, PauseTerm, Renew, Renewal, Wanted};
+pub(crate) use self::renew::MASTER_VERSION;
+pub use self::renew::{PauseTerm, Renew, Renewal, Wanted};
 pub use self::schedule::{Schedule, Trigger};

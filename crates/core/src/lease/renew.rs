@@ -13,7 +13,7 @@ use crate::model::records::Lease;
 use crate::model::time::{Moment, milliseconds};
 
 /// The version that `master` must have. Agents create and delete that node, but never rewrite it.
-pub const MASTER_VERSION: i32 = 0;
+pub(crate) const MASTER_VERSION: i32 = 0;
 
 /// A pause to record in the lease at the next renewal.
 #[derive(Debug, Clone, PartialEq, Eq)]

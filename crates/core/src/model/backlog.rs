@@ -31,7 +31,7 @@ struct Sample {
 
 impl ApplyRate {
     /// Applies a reading that started at `at`.
-    pub fn observe(&mut self, facts: &ServerFacts, at: Moment) {
+    pub(crate) fn observe(&mut self, facts: &ServerFacts, at: Moment) {
         if self.last.is_some_and(|last| at < last.at + SAMPLE_INTERVAL) {
             return;
         }
@@ -76,7 +76,7 @@ impl ApplyRate {
     /// Returns transactions per second over the last few seconds. `None` if the applier keeps up or has just resumed.
     /// 0 if it committed nothing: it is stopped, blocked or inside a large transaction.
     #[must_use]
-    pub fn per_second(&self) -> Option<u64> {
+    pub(crate) fn per_second(&self) -> Option<u64> {
         self.per_second
     }
 }

@@ -85,7 +85,7 @@ impl ServerFacts {
     /// mysqld restart, which loses nothing unless `relay_log_recovery` is set. Replacing the data always starts a new
     /// incarnation, marked by `+` and a counter.
     #[must_use]
-    pub fn data_incarnation(&self) -> String {
+    pub(crate) fn data_incarnation(&self) -> String {
         let host_or_process = match self.incarnation.split_once('/') {
             Some((boot, _)) if !self.relay_log_recovery => boot,
             _ => &self.incarnation,
@@ -231,7 +231,7 @@ pub struct SemiSync {
 impl SemiSync {
     /// Whether every commit waits for at least `count` acknowledgements, with no fallback.
     #[must_use]
-    pub fn waits_for(&self, count: u32) -> bool {
+    pub(crate) fn waits_for(&self, count: u32) -> bool {
         self.source
             .is_some_and(|source| source.on && source.strict && source.count >= count)
     }

@@ -90,13 +90,13 @@ impl FenceStatus {
 
     /// Records that a switchover has disabled writes. Leaves [`Self::completed_at`] unchanged, because that action
     /// returns the final GTID set itself.
-    pub fn complete_for_switchover(&mut self) {
+    pub(crate) fn complete_for_switchover(&mut self) {
         self.completed = Some(Reason::Switchover);
         self.begun_at = None;
     }
 
     /// Clears earlier fences after an action that started at `started` has made the server writable or a replica.
-    pub fn lift(&mut self, started: Moment) {
+    pub(crate) fn lift(&mut self, started: Moment) {
         self.lifted_at = self.lifted_at.max(Some(started)); // case 1
 
         // A fence that completed after the action started still applies (case 10).

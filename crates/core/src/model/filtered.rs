@@ -36,7 +36,7 @@ pub struct FilteredData {
 impl FilteredData {
     /// Returns the mark after the reading `facts`, given the `known` one. `None` means that the server is not marked.
     #[must_use]
-    pub fn after(known: Option<Self>, facts: &ServerFacts) -> Option<Self> {
+    pub(crate) fn after(known: Option<Self>, facts: &ServerFacts) -> Option<Self> {
         // A mark for another `server_uuid` describes data that has been replaced.
         let mut filters = known
             .filter(|mark| mark.uuid.is_empty() || mark.uuid == facts.server_uuid)

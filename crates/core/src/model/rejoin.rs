@@ -9,7 +9,7 @@ use super::message::Message;
 use super::time::{Moment, Wall};
 
 /// Clone attempts per request before retries become infrequent.
-pub const ATTEMPTS: u32 = 5;
+pub(crate) const ATTEMPTS: u32 = 5;
 
 /// `rejoin.policy`: what a returning server does automatically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -3,15 +3,12 @@
 macro_rules! rules {
     ($(#[$about:meta])* $rules:ident: $($(#[$doc:meta])* $name:ident,)*) => {
         $(#[$about])*
-        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::VariantArray)]
         pub enum $rules {
             $($(#[$doc])* $name,)*
         }
 
         impl $rules {
-            /// All rules.
-            pub const ALL: &[Self] = &[$(Self::$name,)*];
-
             /// Returns the name of the variant, for logs and JSON output.
             #[must_use]
             pub fn name(self) -> &'static str {

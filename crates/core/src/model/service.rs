@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 /// A commit that takes longer is slow. This allows for a replica on another continent.
-pub const SLOW_COMMIT: Duration = Duration::from_millis(300);
+pub(crate) const SLOW_COMMIT: Duration = Duration::from_millis(300);
 
 /// The recent logins and commits of the local server.
 #[derive(Debug, Clone, Default, PartialEq)]

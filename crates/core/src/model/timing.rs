@@ -34,7 +34,7 @@ fn including_drift(usable: Duration) -> Duration {
 ///
 /// The others wait the full TTL after they *saw* the renewal, so the lease expires first for its holder.
 #[must_use]
-pub fn lease_length(session_timeout: Duration) -> Duration {
+pub(crate) fn lease_length(session_timeout: Duration) -> Duration {
     session_timeout.saturating_sub(drift(session_timeout))
 }
 

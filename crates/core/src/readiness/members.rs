@@ -10,7 +10,7 @@ use crate::quorum::{self, Lock, Ranking};
 use crate::records::topology;
 
 /// Returns the promotable member that an election would rank first.
-pub fn best_candidate<'a>(ctx: &Context<'a>, topology: &Topology, allow_newer: bool) -> Option<&'a str> {
+pub(crate) fn best_candidate<'a>(ctx: &Context<'a>, topology: &Topology, allow_newer: bool) -> Option<&'a str> {
     let snapshot = &ctx.view.snapshot;
     // No server has an empty UUID, so this includes the no-ops of every member.
     let no_ops = no_ops::proven_by_peers(snapshot, "");
@@ -121,7 +121,7 @@ pub struct ExpectedVotes(Vec<Versioned<Vote>>);
 
 impl ExpectedVotes {
     /// Returns the votes of all members that would vote, except `lost`.
-    pub fn without(ctx: &Context<'_>, lost: Option<&str>) -> Self {
+    pub(crate) fn without(ctx: &Context<'_>, lost: Option<&str>) -> Self {
         Self::of(voters(ctx, lost))
     }
 

@@ -12,7 +12,8 @@ mod verdict;
 pub use self::checks::{failover, unmanaged_on_primary};
 pub(crate) use self::estimates::backlogs;
 pub use self::estimates::{Ages, estimate_cooldown, failover_time};
-pub use self::members::{ExpectedVotes, best_candidate};
+pub use self::members::ExpectedVotes;
+pub(crate) use self::members::best_candidate;
 pub(crate) use self::members::{as_in_election, candidates};
 pub use self::verdict::{Forecast, Readiness};
 

@@ -46,9 +46,6 @@ pub enum Readiness {
 }
 
 impl Readiness {
-    /// All variants.
-    pub const ALL: &[Self] = <Self as strum::VariantArray>::VARIANTS;
-
     /// Returns the metric label.
     #[must_use]
     pub fn code(self) -> &'static str {

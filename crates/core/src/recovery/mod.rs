@@ -5,6 +5,6 @@ pub mod divergence;
 pub(super) mod errant;
 pub mod gate;
 pub mod preconditions;
-pub mod restart;
+pub(crate) mod restart;
 pub mod rewind;
 pub mod successor;

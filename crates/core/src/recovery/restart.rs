@@ -48,7 +48,7 @@ use crate::model::unit::{Start, Termination, Terminator, Unit};
 use crate::retry::{self, TRIES};
 
 /// Delay before the first start while there is no primary.
-pub const DELAY_WITHOUT_PRIMARY: Duration = Duration::from_secs(30);
+const DELAY_WITHOUT_PRIMARY: Duration = Duration::from_secs(30);
 
 /// Maximum age of a usable unit state.
 const MAX_UNIT_STATE_AGE: Duration = Duration::from_secs(10);

@@ -12,7 +12,7 @@ use crate::model::time::Wall;
 use crate::verification::unverified;
 
 /// Returns our side of the link, updated from a reading of the `other` side. `None` if nothing changes.
-pub fn after_reading(own: &Link, other: &Link) -> Option<Link> {
+fn after_reading(own: &Link, other: &Link) -> Option<Link> {
     // We adopt only an active side's generation. That of a handover offer is adopted when we take over the writes.
     let generation = if other.standby {
         own.generation
@@ -35,7 +35,7 @@ pub fn after_reading(own: &Link, other: &Link) -> Option<Link> {
 
 /// Returns our side of the link once we have disabled writes for a site switchover: a standby in the next generation,
 /// which offers the writes to the other side. That side must first execute `final_set`.
-pub fn offering(own: &Link, final_set: GtidSet) -> Link {
+pub(crate) fn offering(own: &Link, final_set: GtidSet) -> Link {
     let mut next = own.with_role(own.generation.saturating_add(1), true);
     next.final_set = Some(final_set);
     next
@@ -43,7 +43,7 @@ pub fn offering(own: &Link, final_set: GtidSet) -> Link {
 
 /// Returns our side of the link once this standby has become active. Unless it accepts an offer, it supersedes the
 /// `other` side with a higher generation.
-pub fn activated(own: &Link, other: Option<&Link>) -> Link {
+pub(crate) fn activated(own: &Link, other: Option<&Link>) -> Link {
     let generation = match other {
         Some(other) if own.offer(other).is_some() => other.generation,
         Some(other) => own.generation.max(other.generation).saturating_add(1),
@@ -165,4 +165,93 @@ pub(crate) fn maintained(ctx: &Context<'_>, topology: &Topology) -> Option<Topol
         link: Some(link),
         ..topology.clone()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeSet, VecDeque};
+
+    use super::*;
+    use crate::model::link::Remote;
+
+    fn link(generation: u32, standby: bool) -> Link {
+        Link::new(
+            "link".into(),
+            Remote::Cluster {
+                name: "other".into(),
+                zookeeper: Vec::new(),
+            },
+            generation,
+            standby,
+        )
+    }
+
+    /// Both sides, and what each has last read of the other. A reading can be arbitrarily old.
+    #[derive(Debug, Clone)]
+    struct State {
+        own: [Link; 2],
+        seen: [Link; 2],
+        was_forced: bool,
+    }
+
+    impl State {
+        fn successors(&self, side: usize) -> Vec<Self> {
+            let (own, seen) = (&self.own[side], &self.seen[side]);
+            let with = |link: Link, forces: bool| {
+                let mut next = Self {
+                    was_forced: self.was_forced || forces,
+                    ..self.clone()
+                };
+                next.own[side] = link;
+                next
+            };
+            let mut read = self.clone();
+            read.seen[side] = self.own[1 - side].clone();
+            let is_active = !own.standby && !own.is_superseded_by(seen);
+            [
+                Some(read),
+                after_reading(own, seen).map(|link| with(link, false)),
+                is_active.then(|| with(offering(own, GtidSet::new()), false)),
+                own.offer(seen).map(|_| with(activated(own, Some(seen)), false)),
+                own.standby.then(|| with(activated(own, Some(seen)), true)),
+            ]
+            .into_iter()
+            .flatten()
+            .collect()
+        }
+
+        /// Lets both sides read and react until nothing changes, without an operator.
+        fn settled(mut self) -> [Link; 2] {
+            for side in [0, 1].repeat(4) {
+                let (own, other) = (&self.own[side], &self.own[1 - side]);
+                let accepted = own.offer(other).map(|_| activated(own, Some(other)));
+                self.own[side] = after_reading(own, other).or(accepted).unwrap_or_else(|| own.clone());
+            }
+            self.own
+        }
+    }
+
+    #[test]
+    fn only_a_forced_promotion_gives_two_active_sides_and_contact_ends_that() {
+        let start = State {
+            own: [link(1, false), link(1, true)],
+            seen: [link(1, true), link(1, false)],
+            was_forced: false,
+        };
+        let (mut queue, mut known) = (VecDeque::from([start]), BTreeSet::new());
+        let active = |links: &[Link; 2]| links.iter().filter(|link| !link.standby).count();
+        while let Some(state) = queue.pop_front() {
+            if state.own.iter().any(|link| link.generation > 10) || !known.insert(format!("{state:?}")) {
+                continue;
+            }
+            assert!(state.was_forced || active(&state.own) <= 1, "{state:#?}");
+            let settled = active(&state.clone().settled());
+            assert!(
+                settled == 1 || (state.was_forced && settled == 0),
+                "{settled} sides stay active after {state:#?}"
+            );
+            queue.extend([0, 1].into_iter().flat_map(|side| state.successors(side)));
+        }
+        assert!(known.len() > 1000, "only {} states", known.len());
+    }
 }

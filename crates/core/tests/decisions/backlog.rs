@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use fixtures::reports::best_candidate;
 use fixtures::world::{NOW, World, gtids, handed_over, names, primary, promoted, replica, vacant, voted};
 use mysql_ha_core::context::Context;
 use mysql_ha_core::model::action::{MysqlAction, MysqlKind};
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{DurabilityMode, IneligibleKind};
 use mysql_ha_core::model::time::Wall;
-use mysql_ha_core::readiness::{Forecast, best_candidate, forecast};
+use mysql_ha_core::readiness::{Forecast, forecast};
 use mysql_ha_core::report::agent_record::agent_record;
 
 const RECEIVED: u64 = 30_000;
@@ -120,15 +121,7 @@ fn forecast_and_election_prefer_the_candidate_that_finishes_first() {
         publish(&mut world, "db3", backlog, rate);
         world.vote(2).priority = priority;
         world.view.snapshot.agents.get_mut("db3").unwrap().record.priority = priority;
-        let topology = world.topology().clone();
-        let best = best_candidate(
-            &Context {
-                view: &world.view,
-                now: NOW,
-            },
-            &topology,
-            false,
-        ) == Some("db3");
+        let best = best_candidate(&world).as_deref() == Some("db3");
         let yields = names(&world.step()) == ["Withdraw"];
         assert_eq!((best, yields), (db3_wins, db3_wins), "{backlog} {rate:?} {priority}");
     }

@@ -436,7 +436,7 @@ fn switchover_blocks_writes_for_seconds_at_most() {
     // After the release, the other members also wait only a few seconds.
     let mut closed = disabling_writes().with(|w| {
         w.facts().super_read_only = true;
-        w.view.server.fence.complete_for_switchover();
+        w.fence_for_switchover();
     });
     let released = closed.step();
     let hold = next_topology(&released).handover.unwrap().hold_ms;

@@ -1,28 +1,11 @@
-//! How decisions become commands, and how results find their way back.
+//! How decisions become commands.
 
 use std::time::Duration;
 
 use fixtures::world::{NOW, primary, replica};
-use mysql_ha_core::context::Context;
 use mysql_ha_core::controller::dispatcher::{Busy, Command, Dispatcher};
-use mysql_ha_core::model::action::{ActionId, MysqlAction, MysqlKind};
+use mysql_ha_core::model::action::{ActionId, MysqlAction};
 use mysql_ha_core::model::records::Mode;
-
-#[test]
-fn result_of_an_action_that_was_already_running_does_not_answer_a_later_request() {
-    let ms = Duration::from_millis;
-    let mut world = replica();
-    let running = world.start(MysqlAction::CheckBlockers, NOW);
-    world.succeed(running, NOW + ms(20));
-    let attempts = Context {
-        view: &world.view,
-        now: NOW + ms(20),
-    }
-    .attempts(MysqlKind::CheckBlockers);
-    assert_eq!(attempts.since(NOW).result(), Some(Ok(NOW + ms(20))));
-    assert_eq!(attempts.since(NOW + ms(10)).result(), None);
-    assert!(attempts.returned_within(ms(10)));
-}
 
 #[test]
 fn action_for_a_busy_executor_is_dropped_and_repeated() {

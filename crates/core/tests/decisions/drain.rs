@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use fixtures::world::{NOW, World, names, request, seen, switching, switching_until, write};
-use mysql_ha_core::controller::Controller;
 use mysql_ha_core::model::action::{Action, AwaitedHook, MysqlAction, MysqlKind, Op, Record};
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{DrainRecord, Progress};
@@ -45,7 +44,7 @@ fn recorded_drain(world: &mut World) -> Option<DrainRecord> {
     world.now = world.now + ms(1);
     world.facts().super_read_only = true;
     world.view.server.facts.as_mut().unwrap().1 = world.now;
-    world.view.server.fence.complete_for_switchover();
+    world.fence_for_switchover();
     write(&world.step()).ops.iter().find_map(|op| match op {
         Op::Set(_, Record::Switchover(request), _) => request.drain,
         _ => None,
@@ -220,7 +219,7 @@ fn next_attempt_waits_for_switchover_aborted() {
 fn switchover_aborted_runs_after_a_restart_or_without_zookeeper() {
     let (mut world, _, aborted) = in_pre_demote();
     let mut restarted = world.clone();
-    restarted.controller = Controller::restore(world.controller.persisted());
+    restarted.restart_with(|_| {});
     assert_eq!(start_hook(&mut restarted), Some(aborted.clone()));
     world.view.snapshot.session = Session::Lost { since: NOW };
     assert_eq!(start_hook(&mut world), Some(aborted));
@@ -229,7 +228,7 @@ fn switchover_aborted_runs_after_a_restart_or_without_zookeeper() {
 #[test]
 fn switchover_aborted_waits_for_the_outcome_of_a_handover() {
     let (mut world, _, aborted) = in_pre_demote();
-    world.controller = Controller::restore(world.controller.persisted());
+    world.restart_with(|_| {});
     world.facts().super_read_only = true;
     (world.view.lease, world.view.snapshot.master, world.topology().primary) = (None, Node::Absent, None);
     world.view.snapshot.switchover = Node::Present(seen(request(Progress::Released), 1, Duration::ZERO));

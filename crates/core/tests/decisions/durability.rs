@@ -6,7 +6,6 @@ use fixtures::world::{
     NOW, T, VERSION, World, beat_at, gtids, names, primary, promoted, replica, unadopted, uuid, vacant, voted, write,
 };
 use mysql_ha_core::decision::Decision;
-use mysql_ha_core::durability::counters::Counters;
 use mysql_ha_core::model::action::{MysqlKind, Op, Path, Record};
 use mysql_ha_core::model::facts::{DumpThread, SemiSyncReplica};
 use mysql_ha_core::model::records::{Durability, DurabilityMode, MemberState, Mode};
@@ -1181,8 +1180,6 @@ fn async_empties_the_sync_set_and_lossless_fills_it() {
 /// Without earlier failures, semi-sync is enabled as soon as enough replicas acknowledge.
 #[test]
 fn adoption_and_promotion_need_no_prior_successes() {
-    let primary_policy = primary().view.config.degrade;
-    assert!(!Counters::default().may_restore(primary_policy));
     let writable = promoted().with(|w| {
         w.local_lease().writes_enabled = true;
         w.facts().super_read_only = false;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use fixtures::reports::data_incarnation;
 use fixtures::world::{
     NOW, World, address, asked, gtids, names, primary, replica, request, seen, unadopted, uuid, vacant, voted,
 };
@@ -251,7 +252,7 @@ fn failure_to_enable_writes_defers_to_other_candidates() {
 fn delayed_replica_with_the_only_copy_applies_immediately() {
     let delayed = |others: u64, seconds: u64| {
         let mut world = vacant().lock(1, "db3", others).lock(2, "db2", 9);
-        world.vote(2).incarnation = world.facts().data_incarnation();
+        world.vote(2).incarnation = data_incarnation(world.facts());
         world.facts().executed = gtids(5);
         world.channel().delay = Duration::from_secs(3600);
         world.vote(2).priority = 0;
@@ -274,7 +275,7 @@ fn ineligible_candidate_still_votes() {
     }
     // With no other candidate, the agent reports why it is not promoted.
     let alone = votes(vacant().with(HARD[0].1)).lock(1, "db2", 9).with(|w| {
-        (w.vote(1).priority, w.vote(1).incarnation) = (0, w.facts().data_incarnation());
+        (w.vote(1).priority, w.vote(1).incarnation) = (0, data_incarnation(w.facts()));
     });
     let decision = alone.clone().step();
     assert_eq!(

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use fixtures::reports::server_record;
 use fixtures::world::{World, gtids, primary, replica};
-use mysql_ha_core::model::backlog::ApplyRate;
 use mysql_ha_core::model::records::Mode;
 use mysql_ha_core::model::server::Health;
+use mysql_ha_core::model::server::Server;
 
 const SECOND: Duration = Duration::from_secs(1);
 const CAP: Duration = Duration::from_millis(100);
@@ -22,14 +23,14 @@ struct Cluster {
     applier: u64,
     written: u64,
     applied: u64,
-    meter: ApplyRate,
+    meter: Server,
     delay: Duration,
 }
 
 impl Cluster {
     fn new(bound: u32, (writers, cycle, applier): (f64, f64, u64)) -> Self {
         let world = primary().with(|w| w.view.config.max_catch_up = Some(SECOND * bound));
-        let (meter, delay) = (ApplyRate::default(), Duration::ZERO);
+        let (meter, delay) = (Server::default(), Duration::ZERO);
         Self {
             world,
             writers,
@@ -59,12 +60,13 @@ impl Cluster {
         let (executed, retrieved) = (gtids(self.applied), gtids(self.written));
         let mut reading = replica();
         (reading.facts().executed, reading.channel().retrieved) = (executed.clone(), retrieved.clone());
-        self.meter.observe(reading.facts(), self.world.now);
+        self.meter
+            .take_reading(reading.facts().clone(), self.world.now, None, self.world.now);
         self.world.wait(SECOND);
         for name in REPLICAS {
             let server = self.world.agent(name);
             (server.executed, server.retrieved) = (executed.clone(), retrieved.clone());
-            server.apply_rate = self.meter.per_second();
+            server.apply_rate = server_record(&self.meter).apply_rate;
             self.world.view.snapshot.agents.get_mut(name).unwrap().first_seen = self.world.now;
         }
         self.written += (self.writers * 1000.0 / (self.cycle + self.delay.as_secs_f64() * 1000.0)) as u64;

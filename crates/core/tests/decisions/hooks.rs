@@ -14,9 +14,11 @@ use mysql_ha_core::model::rule::Rule;
 use mysql_ha_core::model::server::Process;
 use mysql_ha_core::model::snapshot::{Node, Session};
 use mysql_ha_core::model::time::Moment;
-use mysql_ha_core::retry;
 
 use super::scenarios::Add;
+
+/// The delay before a candidate takes another turn in the election.
+const ELECTION_TURN: Duration = Duration::from_secs(10);
 
 fn with_hook(world: &mut World) {
     world.view.config.pre_promote = true;
@@ -187,7 +189,7 @@ fn vetoed_hook_is_retried_after_a_delay() {
         .with(hook_ran("epoch 8", veto()))
         .with(|w| w.vote(2).priority = 0);
     assert_eq!(names(&world.step()), Vec::<String>::new());
-    world.now = NOW + retry::ELECTION_TURN.delay;
+    world.now = NOW + ELECTION_TURN;
     assert_eq!(names(&world.step()), ["RunHook"]);
 }
 
@@ -266,10 +268,10 @@ fn primary_runs_post_promote_and_post_demote() {
         Some((Event::PostPromote, 7, Reason::Primary, String::new(), "db1".into()))
     );
     // An agent restart does not rerun the hook.
-    assert_eq!(hook_call(&mut HookTracker::new(tracker.term()), &mut world), None);
+    assert_eq!(hook_call(&mut HookTracker::new(Some(7)), &mut world), None);
     // A fence undid the hook's work. The hook reruns once the server is writable again in the same epoch.
     world.view.server.fence_returned(Reason::LeaseLost, NOW);
-    world.view.server.fence.lift(NOW);
+    world.lift_fence(NOW);
     (world.facts().read_only, world.facts().super_read_only) = (false, false);
     assert_eq!(
         hook_call(&mut tracker, &mut world).map(|call| call.event),
@@ -295,7 +297,8 @@ fn primary_runs_post_promote_and_post_demote() {
     (claimed.topology().epoch, claimed.topology().handover) = (8, None);
     let late = hook_call(&mut HookTracker::new(Some(7)), &mut claimed).and_then(|call| call.new);
     assert_eq!(late.map(|member| member.name), Some("db2".into()));
-    assert_eq!(tracker.term(), None);
+    // The term is over, so `post_demote` does not run again.
+    assert_eq!(hook_call(&mut tracker, &mut claimed), None);
 }
 
 #[test]

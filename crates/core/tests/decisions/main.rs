@@ -41,6 +41,7 @@ mod verification;
 
 use fixtures::world;
 use mysql_ha_core::model::rule::Rule;
+use strum::VariantArray;
 
 #[test]
 fn every_scenario_decides_as_written() {
@@ -73,6 +74,6 @@ fn every_scenario_decides_as_written() {
 #[test]
 fn every_rule_has_a_scenario() {
     let decided: Vec<Rule> = scenarios::all().iter().map(|scenario| scenario.rule).collect();
-    let missing: Vec<_> = Rule::ALL.iter().filter(|rule| !decided.contains(rule)).collect();
+    let missing: Vec<_> = Rule::VARIANTS.iter().filter(|rule| !decided.contains(rule)).collect();
     assert!(missing.is_empty(), "rules without a scenario: {missing:?}");
 }

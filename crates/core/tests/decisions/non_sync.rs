@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use fixtures::reports::{best_candidate, status};
 use fixtures::world::{
     NOW, T, World, address, asked, handed_over, primary, promoted, replica, request, seen, unadopted, uuid, vacant,
     write,
@@ -17,8 +18,8 @@ use mysql_ha_core::model::rejoin::Policy;
 use mysql_ha_core::model::rule::Rule;
 use mysql_ha_core::model::snapshot::Node;
 use mysql_ha_core::model::time::Wall;
-use mysql_ha_core::readiness::{Ages, ExpectedVotes, best_candidate, forecast};
-use mysql_ha_core::report::status::{Status, status};
+use mysql_ha_core::readiness::{Ages, ExpectedVotes, forecast};
+use mysql_ha_core::report::status::Status;
 
 use super::scenarios::Add;
 
@@ -477,19 +478,8 @@ fn forecasts_leave_out_non_sync_replicas() {
         [2, 3, 3]
     );
 
-    let mut world = vacant().with(|w| leave(w, "db2"));
-    let topology = world.topology().clone();
-    assert_eq!(
-        best_candidate(
-            &Context {
-                view: &world.view,
-                now: NOW
-            },
-            &topology,
-            false
-        ),
-        Some("db3")
-    );
+    let world = vacant().with(|w| leave(w, "db2"));
+    assert_eq!(best_candidate(&world).as_deref(), Some("db3"));
 }
 
 #[test]

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use fixtures::reports::status;
 use fixtures::world::{
     NOW, T, VERSION, World, gtids, names, primary, promoted, replica, request, seen, unadopted, vacant, voted, write,
 };
 use mysql_ha_core::context::Context;
-use mysql_ha_core::eligibility::policy::{ENABLE_WRITES_WITHIN, WritableEpoch};
+use mysql_ha_core::eligibility::policy::WritableEpoch;
 use mysql_ha_core::model::action::{MysqlKind, Op, Path, Record};
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{HistoryRecord, Lease, MemberState, Mode, Pause, Phases, Progress};
@@ -15,9 +16,11 @@ use mysql_ha_core::model::server::{Health, Process};
 use mysql_ha_core::model::snapshot::{Node, Session};
 use mysql_ha_core::model::time::Wall;
 use mysql_ha_core::readiness::{Ages, estimate_cooldown};
-use mysql_ha_core::report::status::status;
 
 use super::scenarios::Add;
+
+/// The maximum validity of a statement that enables writes.
+const ENABLE_WRITES_WITHIN: Duration = Duration::from_secs(5);
 
 /// The primary's agent is gone and its lease has expired.
 fn lost() -> World {
@@ -636,7 +639,7 @@ fn manually_read_only(case: Add<'_>) {
         "the same, and the fence has not returned yet",
         {
             lapsed().with(|w| {
-                w.view.server.fence.lift(NOW);
+                w.lift_fence(NOW);
                 w.view.server.fence.begin(Some(Reason::ManualReadOnly), NOW);
             })
         },

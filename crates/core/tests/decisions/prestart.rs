@@ -15,9 +15,12 @@ use mysql_ha_core::recovery::rewind::{
     check_local_state, cut,
 };
 use mysql_ha_core::recovery::successor::{
-    Down, DownServer, ExitCause, HOLD, MayMove, TakeoverProgress, TakeoverTimeouts, exit_time_applies, expect_failover,
+    Down, DownServer, ExitCause, MayMove, TakeoverProgress, TakeoverTimeouts, exit_time_applies, expect_failover,
     remaining_delay, takeover_progress,
 };
+
+/// How long mysqld's start may be held back.
+const HOLD: Duration = Duration::from_secs(15 * 60);
 
 const INCARNATION: FileId = FileId { inode: 7, born: 7 };
 /// The newest binary log file.

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use fixtures::reports::best_candidate;
 use fixtures::world::{
     NOW, T, World, beat_at, gtids, handed_over, names, primary, replica, uuid, vacant, voted, write,
 };
-use mysql_ha_core::context::{self, Context};
+use mysql_ha_core::context::Context;
 use mysql_ha_core::eligibility::no_ops::Scan;
 use mysql_ha_core::model::action::MysqlKind;
 use mysql_ha_core::model::action::{Op, Record};
@@ -16,7 +17,7 @@ use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{DurabilityMode, Ineligibility, IneligibleKind, Mode};
 use mysql_ha_core::model::rule::Rule;
 use mysql_ha_core::model::server::Health;
-use mysql_ha_core::readiness::{ExpectedVotes, best_candidate, forecast};
+use mysql_ha_core::readiness::{ExpectedVotes, forecast};
 use mysql_ha_core::report::agent_record::agent_record;
 
 const SHARED: &str = "Replicate_Ignore_DB: scratch";
@@ -118,7 +119,8 @@ fn an_empty_transaction_that_may_replace_a_real_one_is_not_proven() {
 
 fn apply_with(world: &mut World, filter: &str) {
     world.channel().filters = vec![filter.into()];
-    world.view.server.filtered = FilteredData::after(world.view.server.filtered.take(), world.facts());
+    let (facts, at) = world.view.server.facts.take().unwrap();
+    world.view.server.take_reading(facts, at, None, at);
 }
 
 #[test]
@@ -158,21 +160,9 @@ fn an_unlogged_heartbeat_does_not_extend_the_failsafe() {
     let mut world = primary().with(|w| w.local_lease().failsafe_window = T);
     world.view.config.failsafe = true;
     world.view.server.heartbeat = Some(beat_at(NOW));
-    assert!(
-        context::failsafe_deadline(&Context {
-            view: &world.view,
-            now: NOW
-        })
-        .is_some()
-    );
+    assert!(world.clone().step().acknowledged_until.is_some());
     world.facts().heartbeat_not_logged = Some(Default::default());
-    assert!(
-        context::failsafe_deadline(&Context {
-            view: &world.view,
-            now: NOW
-        })
-        .is_none()
-    );
+    assert!(world.clone().step().acknowledged_until.is_none());
 }
 
 #[test]
@@ -340,12 +330,13 @@ fn a_member_is_expected_to_vote_exactly_if_it_votes() {
             NOW,
         );
         world.view.snapshot.agents.get_mut("db2").unwrap().record = record;
-        let expected = ExpectedVotes::without(
+        let expected = ExpectedVotes::for_promotion(
             &Context {
                 view: &world.view,
                 now: NOW,
             },
             None,
+            false,
         );
         assert_eq!(
             expected.locks().iter().any(|(_, lock)| lock.record.name == "db2"),
@@ -358,32 +349,11 @@ fn a_member_is_expected_to_vote_exactly_if_it_votes() {
 #[test]
 fn promote_picks_the_member_that_would_vote_first() {
     let mut world = vacant();
-    let topology = world.topology().clone();
-    assert_eq!(
-        best_candidate(
-            &Context {
-                view: &world.view,
-                now: NOW
-            },
-            &topology,
-            false
-        ),
-        Some("db2")
-    );
+    assert_eq!(best_candidate(&world).as_deref(), Some("db2"));
     assert_eq!(names(&world.clone().step()), ["Vote"]);
 
     world.agent("db3").retrieved = gtids(10);
-    assert_eq!(
-        best_candidate(
-            &Context {
-                view: &world.view,
-                now: NOW
-            },
-            &topology,
-            false
-        ),
-        Some("db3")
-    );
+    assert_eq!(best_candidate(&world).as_deref(), Some("db3"));
     assert!(names(&world.step()).is_empty());
 }
 

@@ -10,9 +10,7 @@ use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{DurabilityMode, Handover, RejoinProgress};
-use mysql_ha_core::model::rejoin::{
-    ATTEMPTS, CloneProgress, CloneRecord, CloneState, CloneStatus, Policy, RejoinRequest,
-};
+use mysql_ha_core::model::rejoin::{CloneProgress, CloneRecord, CloneState, CloneStatus, Policy, RejoinRequest};
 use mysql_ha_core::model::rule::Rule;
 use mysql_ha_core::model::server::{Examined, Health, Process, Verdict};
 use mysql_ha_core::model::snapshot::Node;
@@ -21,6 +19,9 @@ use mysql_ha_core::recovery::gate;
 use mysql_ha_core::report::agent_record::agent_record;
 
 use super::scenarios::Add;
+
+/// The number of clone attempts before the long delay applies.
+const ATTEMPTS: u32 = 5;
 
 /// If the replication account is locked, for example, `rejoin` fails and reports the cause.
 #[test]
@@ -61,8 +62,8 @@ fn rejoin_fails_with_a_reason_if_the_primary_refuses_the_login() {
 /// Checks the problems that `status` reports for db2.
 #[test]
 fn a_member_that_receives_nothing_is_a_problem() {
+    use fixtures::reports::status;
     use mysql_ha_core::readiness::Ages;
-    use mysql_ha_core::report::status::status;
     let problems = |change: &dyn Fn(&mut mysql_ha_core::model::records::ServerRecord)| {
         let mut world = primary();
         change(world.agent("db2"));
@@ -984,7 +985,7 @@ fn manual_policy_holds_only_returning_servers() {
     assert_eq!(
         moved(|world| {
             world.facts().channel = None;
-            world.view.server.fence.complete_for_switchover();
+            world.fence_for_switchover();
         }),
         Rule::ChangeSource
     );

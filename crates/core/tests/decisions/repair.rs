@@ -10,9 +10,14 @@ use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{Lease, Progress};
 use mysql_ha_core::model::rule::Rule;
 use mysql_ha_core::model::snapshot::Node;
-use mysql_ha_core::retry::{REPAIR_CLEAN_STOP, TRIES};
 
 use super::scenarios::Add;
+
+/// The delay before the agent restarts replication that stopped without an error.
+const CLEAN_STOP_DELAY: Duration = Duration::from_secs(30);
+
+/// The number of attempts before the long delay applies.
+const TRIES: u32 = 5;
 
 fn ran() -> World {
     replica().with(|w| drop(w.step()))
@@ -140,7 +145,7 @@ fn applier_stays_stopped_under_a_backup_unless_commits_need_the_replica() {
         let mut world = ran().with(change);
         (world.channel().sql_running, world.channel().backup) = (false, Some("session 9".into()));
         world.step();
-        later(&mut world, REPAIR_CLEAN_STOP.delay * 2);
+        later(&mut world, CLEAN_STOP_DELAY * 2);
         repair_and_incident(&world.step()).0
     };
     assert!(!restarts(|_| {}));
@@ -240,8 +245,8 @@ fn cleanly_stopped_thread_gets_a_grace_period() {
         world.step();
         Duration::from_secs(an_hour(&mut world).0[0])
     };
-    assert_eq!(first(manual), REPAIR_CLEAN_STOP.delay);
-    assert_eq!(first(|w| w.channel().sql_running = false), REPAIR_CLEAN_STOP.delay);
+    assert_eq!(first(manual), CLEAN_STOP_DELAY);
+    assert_eq!(first(|w| w.channel().sql_running = false), CLEAN_STOP_DELAY);
     // The agent died while it turned the old primary into a replica.
     let half_way = |w: &mut World| {
         w.channel().sql_running = false;
@@ -258,11 +263,11 @@ fn cleanly_stopped_thread_gets_a_grace_period() {
         w.channel().sql_running = false;
         w.step();
         w.channel().sql_running = true;
-        later(w, REPAIR_CLEAN_STOP.delay);
+        later(w, CLEAN_STOP_DELAY);
         assert_eq!(w.step().rule, Rule::SteadyReplica);
         w.channel().sql_running = false;
     };
-    assert_eq!(first(once_before), REPAIR_CLEAN_STOP.delay);
+    assert_eq!(first(once_before), CLEAN_STOP_DELAY);
 }
 
 #[test]

@@ -11,11 +11,18 @@ use mysql_ha_core::model::rule::Rule;
 use mysql_ha_core::model::server::{Health, Process};
 use mysql_ha_core::model::snapshot::Node;
 use mysql_ha_core::model::unit::{Start, Termination, Terminator, Unit, UnitObservation};
-use mysql_ha_core::recovery::restart::DELAY_WITHOUT_PRIMARY;
-use mysql_ha_core::retry::{START_MYSQLD, TRIES};
 
 use super::repair::incident_detail;
 use super::scenarios::Add;
+
+/// The delay before the first start of mysqld.
+const START_DELAY: Duration = Duration::from_secs(5);
+
+/// The number of attempts before the long delay applies.
+const TRIES: u32 = 5;
+
+/// The delay before mysqld is started while there is no primary.
+const DELAY_WITHOUT_PRIMARY: Duration = Duration::from_secs(30);
 
 fn down(world: World, terminator: Terminator) -> World {
     world.with(|w| {
@@ -83,14 +90,14 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "unhealthy",
         "StartUnit Incident",
         "mysqld has not been restarted",
-        with_restart_grace(fenced(), START_MYSQLD.delay),
+        with_restart_grace(fenced(), START_DELAY),
     );
     case(
         Rule::StartWithoutPrimary,
         "unhealthy",
         "",
         "killed by a fence, and an election can complete",
-        with_restart_grace(down(vacant(), Terminator::Fence), START_MYSQLD.delay),
+        with_restart_grace(down(vacant(), Terminator::Fence), START_DELAY),
     );
     case(
         Rule::StartWithoutPrimary,
@@ -112,14 +119,14 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "rebuilding",
         "StartUnit Incident",
         "clone complete, and mysqld has not been restarted",
-        with_restart_grace(copied(), START_MYSQLD.delay),
+        with_restart_grace(copied(), START_DELAY),
     );
     case(
         Rule::MonitorClone,
         "rebuilding",
         "",
         "mysqld exited in the middle of a clone",
-        with_restart_grace(copied().with(|w| w.view.server.termination = None), START_MYSQLD.delay),
+        with_restart_grace(copied().with(|w| w.view.server.termination = None), START_DELAY),
     );
     // A restarted agent has never seen the process.
     let restarted = |w: &mut World| {
@@ -131,7 +138,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "unhealthy",
         "StartUnit Incident",
         "the agent was restarted between the kill and the start",
-        with_restart_grace(fenced().with(restarted), START_MYSQLD.delay),
+        with_restart_grace(fenced().with(restarted), START_DELAY),
     );
     let no_termination = |w: &mut World| w.view.server.termination = None;
     case(
@@ -139,24 +146,21 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "unhealthy",
         "",
         "stopped manually, or crashed",
-        with_restart_grace(fenced().with(no_termination), START_MYSQLD.delay),
+        with_restart_grace(fenced().with(no_termination), START_DELAY),
     );
     case(
         Rule::ReplicaUnavailable,
         "unhealthy",
         "",
         "no unit is named",
-        with_restart_grace(fenced().with(|w| w.view.config.service_unit = None), START_MYSQLD.delay),
+        with_restart_grace(fenced().with(|w| w.view.config.service_unit = None), START_DELAY),
     );
     case(
         Rule::ReplicaUnavailable,
         "unhealthy",
         "",
         "another mysqld is there",
-        with_restart_grace(
-            fenced().with(|w| w.view.server.process = Process::Started),
-            START_MYSQLD.delay,
-        ),
+        with_restart_grace(fenced().with(|w| w.view.server.process = Process::Started), START_DELAY),
     );
 }
 
@@ -177,7 +181,7 @@ fn a_primary_that_keeps_its_role_is_started() {
             "the agent must first check that no member is writable"
         );
         world.topology().primary = None;
-        let mut world = with_restart_grace(world, START_MYSQLD.delay);
+        let mut world = with_restart_grace(world, START_DELAY);
         world.local_lease().until = world.now + Duration::from_secs(3);
         let decision = world.step();
         assert_eq!(
@@ -268,7 +272,7 @@ fn starts(decision: &Decision) -> bool {
 
 /// Asserts that mysqld is not started for an hour, and returns the explanation.
 fn left_stopped(world: World) -> String {
-    let mut world = with_restart_grace(world, START_MYSQLD.delay);
+    let mut world = with_restart_grace(world, START_DELAY);
     for _ in 0..360 {
         assert!(!starts(&world.step()), "{}", world.step().outcome.detail);
         later(&mut world, Duration::from_secs(10));
@@ -360,7 +364,7 @@ fn pause_and_manual_fence_keep_mysqld_down() {
 /// `core::recovery::restart`).
 #[test]
 fn pending_start_is_awaited_and_rechecked() {
-    let mut world = with_restart_grace(down(replica(), Terminator::Fence), START_MYSQLD.delay);
+    let mut world = with_restart_grace(down(replica(), Terminator::Fence), START_DELAY);
     assert!(starts(&world.step()));
     world.view.server.start = Start::UnderWay;
     for _ in 0..60 {
@@ -380,7 +384,7 @@ fn pending_start_is_awaited_and_rechecked() {
     later(&mut world, Duration::from_secs(2));
     assert!(starts(&world.step()), "mysqld has failed again");
     // The unit state is stale.
-    let mut world = with_restart_grace(down(replica(), Terminator::Fence), START_MYSQLD.delay);
+    let mut world = with_restart_grace(down(replica(), Terminator::Fence), START_DELAY);
     world.now = world.now + Duration::from_secs(11);
     assert!(!starts(&world.step()));
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use fixtures::world::{World, primary, replica, seen, uuid, vacant};
-use mysql_ha_core::admin::restore::{self, WRITE_STOP_LIMIT};
+use mysql_ha_core::admin::restore;
 use mysql_ha_core::model::action::{Op, Path, Record};
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::reason::Reason;
@@ -13,6 +13,9 @@ use mysql_ha_core::model::snapshot::Node;
 
 use super::non_sync::leave;
 use super::scenarios::Add;
+
+/// How long a restore may keep writes stopped.
+const WRITE_STOP_LIMIT: Duration = Duration::from_secs(15);
 
 fn record(world: &mut World, name: &str, phase: RestorePhase, age: Duration) {
     let entry = Maintenance {

@@ -610,7 +610,7 @@ fn holder(case: Add<'_>) {
         primary().with(|w| {
             w.facts().super_read_only = true;
             w.facts().uptime = Some(Duration::from_secs(seconds));
-            w.view.server.fence.lift(NOW - Duration::from_secs(60));
+            w.lift_fence(NOW - Duration::from_secs(60));
         })
     };
     let after_outage = |offline_mode: bool| {
@@ -1151,7 +1151,7 @@ fn switchover(case: Add<'_>) {
     );
     let closed = |w: &mut World| {
         w.facts().super_read_only = true;
-        w.view.server.fence.complete_for_switchover();
+        w.fence_for_switchover();
     };
     let overdue = || {
         switching_until(NOW)

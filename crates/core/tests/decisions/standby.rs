@@ -1,6 +1,5 @@
-//! A standby cluster: its decisions, and every order in which two sites can act (`docs/internals/standby.md`).
+//! The decisions of a standby cluster (`docs/internals/standby.md`).
 
-use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use fixtures::world::{NOW, World, address, gtids, names, primary, promoted, replica, request, seen, uuid};
@@ -28,6 +27,13 @@ pub(crate) fn link(generation: u32, standby: bool) -> Link {
         generation,
         standby,
     )
+}
+
+/// The other side once it offers the writes in a site switchover.
+fn offering(final_set: GtidSet) -> Link {
+    let mut other = link(1, false).with_role(2, true);
+    other.final_set = Some(final_set);
+    other
 }
 
 fn sees(world: &mut World, other: Link) {
@@ -87,7 +93,7 @@ pub(crate) fn scenarios(case: &mut impl FnMut(Rule, &'static str, &'static str, 
         "the source has a new primary",
         leader().with(|w| w.channel().source = address("db8")),
     );
-    let offer = |last| sides::offering(&link(1, false), gtids(last));
+    let offer = |last| offering(gtids(last));
     case(
         Rule::Activate,
         "site_switchover",
@@ -249,7 +255,7 @@ fn a_forced_promotion_is_refused_by_a_later_report_of_a_writable_source() {
 #[test]
 fn pre_promote_can_veto_every_takeover() {
     let offered = leader().with(|w| {
-        sees(w, sides::offering(&link(1, false), gtids(9)));
+        sees(w, offering(gtids(9)));
         w.view.server.remote.request = Some(SwitchoverRequest {
             site: true,
             ..request(Progress::Done)
@@ -282,7 +288,7 @@ fn pre_promote_can_veto_every_takeover() {
 
 #[test]
 fn a_standby_has_its_own_durability_until_it_takes_over() {
-    let mut world = leader().with(|w| sees(w, sides::offering(&link(1, false), gtids(9))));
+    let mut world = leader().with(|w| sees(w, offering(gtids(9))));
     let durability = &world.topology().durability;
     assert_eq!((durability.mode, durability.degraded), (DurabilityMode::Standby, false));
     let claim = world.step();
@@ -292,7 +298,7 @@ fn a_standby_has_its_own_durability_until_it_takes_over() {
 
 #[test]
 fn an_offer_that_is_not_taken_is_a_problem() {
-    let mut world = leader().with(|w| sees(w, sides::offering(&link(1, false), gtids(10))));
+    let mut world = leader().with(|w| sees(w, offering(gtids(10))));
     let decision = world.step();
     let record = agent_record(
         &world.view.config,
@@ -333,75 +339,4 @@ fn writes_on_a_replaced_server_are_reported() {
             .to_string()
             .contains("has 1 transaction")
     );
-}
-
-/// Both sides, and what each has last read of the other. A reading can be arbitrarily old.
-#[derive(Debug, Clone)]
-struct State {
-    own: [Link; 2],
-    seen: [Link; 2],
-    was_forced: bool,
-}
-
-impl State {
-    fn successors(&self, side: usize) -> Vec<Self> {
-        let (own, seen) = (&self.own[side], &self.seen[side]);
-        let with = |link: Link, forces: bool| {
-            let mut next = Self {
-                was_forced: self.was_forced || forces,
-                ..self.clone()
-            };
-            next.own[side] = link;
-            next
-        };
-        let mut read = self.clone();
-        read.seen[side] = self.own[1 - side].clone();
-        let is_active = !own.standby && !own.is_superseded_by(seen);
-        [
-            Some(read),
-            sides::after_reading(own, seen).map(|link| with(link, false)),
-            is_active.then(|| with(sides::offering(own, GtidSet::new()), false)),
-            own.offer(seen).map(|_| with(sides::activated(own, Some(seen)), false)),
-            own.standby.then(|| with(sides::activated(own, Some(seen)), true)),
-        ]
-        .into_iter()
-        .flatten()
-        .collect()
-    }
-
-    /// Lets both sides read and react until nothing changes, without an operator.
-    fn settled(mut self) -> [Link; 2] {
-        for side in [0, 1].repeat(4) {
-            let (own, other) = (&self.own[side], &self.own[1 - side]);
-            let accepted = own.offer(other).map(|_| sides::activated(own, Some(other)));
-            self.own[side] = sides::after_reading(own, other)
-                .or(accepted)
-                .unwrap_or_else(|| own.clone());
-        }
-        self.own
-    }
-}
-
-#[test]
-fn only_a_forced_promotion_gives_two_active_sides_and_contact_ends_that() {
-    let start = State {
-        own: [link(1, false), link(1, true)],
-        seen: [link(1, true), link(1, false)],
-        was_forced: false,
-    };
-    let (mut queue, mut known) = (VecDeque::from([start]), BTreeSet::new());
-    let active = |links: &[Link; 2]| links.iter().filter(|link| !link.standby).count();
-    while let Some(state) = queue.pop_front() {
-        if state.own.iter().any(|link| link.generation > 10) || !known.insert(format!("{state:?}")) {
-            continue;
-        }
-        assert!(state.was_forced || active(&state.own) <= 1, "{state:#?}");
-        let settled = active(&state.clone().settled());
-        assert!(
-            settled == 1 || (state.was_forced && settled == 0),
-            "{settled} sides stay active after {state:#?}"
-        );
-        queue.extend([0, 1].into_iter().flat_map(|side| state.successors(side)));
-    }
-    assert!(known.len() > 1000, "only {} states", known.len());
 }

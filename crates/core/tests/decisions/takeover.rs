@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use fixtures::reports::status;
 use fixtures::world::{
     NOW, T, VERSION, World, names, primary, promoted_over_lease, replica, request, seen, voted, write,
 };
@@ -14,7 +15,6 @@ use mysql_ha_core::model::rule::Rule;
 use mysql_ha_core::model::snapshot::{Node, Session};
 use mysql_ha_core::model::time::Wall;
 use mysql_ha_core::readiness::{Ages, forecast};
-use mysql_ha_core::report::status::status;
 
 use super::scenarios::Add;
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use fixtures::world::{NOW, World, beat_at, gtids, primary, promoted, uuid};
-use mysql_ha_core::durability::unmanaged::{RETENTION, Tracker};
 use mysql_ha_core::model::action::{Action, MysqlAction};
 use mysql_ha_core::model::facts::DumpThread;
 use mysql_ha_core::model::rule::Rule;
@@ -11,6 +10,9 @@ use mysql_ha_core::model::server::Heartbeat;
 
 use super::failsafe::outage;
 use super::scenarios::Add;
+
+/// How long a departed replica still counts.
+const RETENTION: Duration = Duration::from_secs(15 * 60);
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -30,7 +32,8 @@ fn probe_after(world: &mut World, delay: Duration) {
 
 fn ack_count(mut world: World) -> u32 {
     world.step();
-    Tracker::restore(world.controller.persisted().unmanaged).ack_count(1)
+    // One for a member, and one for each unmanaged replica that still counts.
+    1 + world.controller.persisted().unmanaged.len() as u32
 }
 
 /// db4 and db5 are connected, and the count is raised.

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use fixtures::reports::best_candidate;
 use fixtures::world::{NOW, World, primary, uuid, vacant};
 use mysql_ha_core::context::Context;
 use mysql_ha_core::model::records::{CloneOrigin, Ineligibility, IneligibleKind, MemberState, Mode, Topology};
 use mysql_ha_core::model::rejoin::Recipient;
 use mysql_ha_core::model::time::Wall;
-use mysql_ha_core::readiness::{best_candidate, forecast};
+use mysql_ha_core::readiness::forecast;
 use mysql_ha_core::recovery::gate::{self, Donor, Inspection};
 use mysql_ha_core::verification::{Compared, Deviation, Kind, differs, finding, of, recorded};
 
@@ -99,18 +100,7 @@ fn an_operator_gets_the_equal_replica_in_manual_mode() {
         .agents
         .values_mut()
         .for_each(|agent| agent.record.mode = Mode::Manual);
-    let topology = world.topology().clone();
-    assert_eq!(
-        best_candidate(
-            &Context {
-                view: &world.view,
-                now: world.now
-            },
-            &topology,
-            false
-        ),
-        Some("db3")
-    );
+    assert_eq!(best_candidate(&world).as_deref(), Some("db3"));
 }
 
 #[test]

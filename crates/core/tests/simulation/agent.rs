@@ -63,6 +63,8 @@ pub(crate) struct Agent {
     pub(crate) since_work: u64,
     pub(crate) config: NodeConfig,
     pub(crate) dispatcher: Dispatcher,
+    /// When the previous process's lease ends, until this one has held its own.
+    pub(crate) inherited_until: Option<Moment>,
     /// What the state files should contain.
     pub(crate) files: StateFiles,
     detector: FailureDetector,
@@ -159,6 +161,7 @@ impl Agent {
             since_work: now,
             config,
             dispatcher: Dispatcher::default(),
+            inherited_until: None,
             files: StateFiles::default(),
             detector: FailureDetector::new(Config {
                 retries: 2,
@@ -280,6 +283,7 @@ impl World {
             lease: agent.dispatcher.lease(agent.lease.clone()),
             wall: Wall::default(),
         };
+        agent.inherited_until = agent.dispatcher.lease(None).map(|lease| lease.until);
         let step = agent.dispatcher.step(&view, busy, now);
         (agent.snapshot, agent.server) = (view.snapshot, view.server);
         agent.next_step = t + u64::try_from(step.next_in.as_millis()).unwrap();

@@ -317,6 +317,7 @@ impl World {
             inherited: true,
             failsafe_window: Duration::ZERO,
         });
+        agent.inherited_until = until;
         agent.dispatcher = Dispatcher::restore(agent.files.controller.clone(), inherited);
         self.agents[i] = agent;
         self.read_file(i);

@@ -144,7 +144,7 @@ impl World {
     fn lease_until(&self, i: usize) -> Option<mysql_ha_core::model::time::Moment> {
         let agent = &self.agents[i];
         if agent.works() {
-            return agent.deadline().or(agent.dispatcher.inherited().map(|held| held.until));
+            return agent.deadline().or(agent.inherited_until);
         }
         self.hosts[i].lease_file.as_ref()?.until
     }

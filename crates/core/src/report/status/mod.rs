@@ -84,7 +84,7 @@ impl Status {
 
     /// Adds failover readiness. An obstacle that is not yet reported becomes the first warning.
     #[must_use]
-    pub fn with_failover(mut self, forecast: Forecast) -> Self {
+    fn with_failover(mut self, forecast: Forecast) -> Self {
         if let Some(finding) = forecast.finding()
             && !forecast.is_one_of(&ALREADY_REPORTED)
         {
@@ -96,7 +96,7 @@ impl Status {
 
     /// Marks the status as stale because ZooKeeper is unavailable. `ago` is the length of the outage, if known.
     #[must_use]
-    pub fn mark_stale(mut self, ago: Option<Duration>) -> Self {
+    fn mark_stale(mut self, ago: Option<Duration>) -> Self {
         self.problems
             .insert(0, format!("{}: showing the last known state", outage(ago)).into());
         self.healthy = false;
@@ -129,7 +129,7 @@ impl Status {
 }
 
 /// Builds the status from a ZooKeeper snapshot.
-pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status {
+fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status {
     let topology = snapshot.topology.record();
     let members = all_members(snapshot, ages);
     let groups = MemberGroups::of(snapshot, &members, ages);
@@ -184,4 +184,38 @@ pub fn outage(ago: Option<Duration>) -> String {
         .map(|ago| format!(" for {:.0} s", ago.as_secs_f64()))
         .unwrap_or_default();
     format!("ZooKeeper unavailable{since}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_forecast_warns_unless_it_is_ready_or_already_reported() {
+        let ages = Ages {
+            now: Default::default(),
+            between: |_, _| None,
+            fresh_within: Duration::MAX,
+        };
+        for (reason, warns) in [
+            ("no_quorum", true),
+            ("no_candidate", true),
+            ("paused", false),
+            ("ready", false),
+        ] {
+            let forecast = Forecast {
+                ready: reason == "ready",
+                reason,
+                text: "why".into(),
+                would_be_lost: None,
+                estimated_ms: Some(0),
+            };
+            let mut status = status("c", &ClusterSnapshot::default(), &ages);
+            status.warnings = vec!["another warning".into()];
+
+            let status = status.with_failover(forecast.clone());
+            assert_eq!(status.warnings[0] == forecast.summary(), warns, "{reason}");
+            assert_eq!(status.failover, Some(forecast));
+        }
+    }
 }
