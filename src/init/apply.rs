@@ -103,7 +103,7 @@ impl Executor<'_> {
         // The agent may still report the accounts that an earlier step has repaired.
         let reports_dump = |cluster: &ClusterSnapshot| {
             let agent = cluster.agents.get(&self.config.name);
-            agent.is_some_and(|agent| problems::dump(&agent.record).is_some())
+            agent.is_some_and(|agent| problems::accounts_replaced_by_dump(&agent.record).is_some())
         };
         self.tree.until(TIMEOUT, |cluster| !reports_dump(cluster)).await;
 

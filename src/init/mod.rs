@@ -235,7 +235,7 @@ impl Planner<'_> {
         };
         let plan = plan::plan(&input).map_err(refused)?;
 
-        if plan.role == Role::New && self.args.clone {
+        if plan.role == Role::NotYetReplicating && self.args.clone {
             self.check_clone(&input, local).await.map_err(refused)?;
         }
         Ok(plan)
@@ -372,7 +372,7 @@ fn describe(config: &Config, server: &Server, plan: &Plan) -> String {
     let role = match plan.role {
         Role::Primary => "will be the primary of",
         Role::Replica => "is a replica, and will join",
-        Role::New => "will be a new replica in",
+        Role::NotYetReplicating => "will be a new replica in",
         Role::Member => "is a member of",
     };
 

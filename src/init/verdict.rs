@@ -69,7 +69,7 @@ fn join_problem(cluster: &ClusterSnapshot, name: &str) -> Option<Message> {
         Ok(agent) => agent,
         Err(absent) => return Some(absent),
     };
-    if let Some(why) = problems::dump(agent) {
+    if let Some(why) = problems::accounts_replaced_by_dump(agent) {
         return Some(why.to_owned());
     }
 

@@ -94,7 +94,7 @@ async fn open_other(config: &Config, tree: &Tree) -> Result<Option<OtherSite>, S
                 let message = error
                     .full_message()
                     .context(format!("{} must take part", link.remote))
-                    .with_hint("restore it first");
+                    .with_hint("make its ZooKeeper reachable first");
                 SubcommandError::new(error.exit, message)
             })?;
             Ok(Some(OtherSite {

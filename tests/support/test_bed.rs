@@ -219,7 +219,7 @@ async fn check_voting(cluster: &Cluster, replicas: &[&str]) -> Result<(), String
         let incarnation = server["incarnation"].as_str().unwrap_or_default();
 
         let is_in_sync_set = durability.sync.iter().any(|member| member == name);
-        let votes = is_in_sync_set && durability.retains_all(name, incarnation);
+        let votes = is_in_sync_set && durability.retains_acked_writes(name, incarnation);
         let acknowledges = agent["reason"] == "following" && server["acknowledging"] == true;
         if !votes || !acknowledges {
             return Err(format!("{durability:?}\n{agent}"));

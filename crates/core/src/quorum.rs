@@ -177,13 +177,13 @@ pub(super) fn check(counted: &[Lock<'_>], durability: &Durability, last_writer: 
     for (_, lock) in counted {
         let vote = &lock.record;
         let is_last_writer = last_writer == Some(&vote.name);
-        let retains_all = durability.retains_all(&vote.name, &vote.incarnation);
-        if is_last_writer && retains_all {
+        let retains_acked_writes = durability.retains_acked_writes(&vote.name, &vote.incarnation);
+        if is_last_writer && retains_acked_writes {
             return Ok(());
         }
 
         voters.push(vote.name.as_str());
-        if !retains_all && (is_last_writer || durability.sync.contains(&vote.name)) {
+        if !retains_acked_writes && (is_last_writer || durability.sync.contains(&vote.name)) {
             rejected.push(vote.name.clone());
         }
     }
@@ -218,8 +218,9 @@ pub(super) fn check_current(ctx: &Context<'_>, counted: &[Lock<'_>]) -> Result<(
 
 /// Returns how many votes count towards the quorum.
 pub(super) fn sync_set_votes(counted: &[Lock<'_>], durability: &Durability) -> usize {
-    let counts =
-        |vote: &&Vote| durability.sync.contains(&vote.name) && durability.retains_all(&vote.name, &vote.incarnation);
+    let counts = |vote: &&Vote| {
+        durability.sync.contains(&vote.name) && durability.retains_acked_writes(&vote.name, &vote.incarnation)
+    };
     counted.iter().map(|(_, lock)| &lock.record).filter(counts).count()
 }
 

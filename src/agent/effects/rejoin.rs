@@ -139,7 +139,7 @@ async fn poll_clone(ctx: &TaskContext, conn: &mut LazyConnection) {
 
     ctx.shared.server.update(|server| {
         let last_progress = match &server.cloning {
-            Some(before) if before.status.bytes == status.bytes && before.status.stage == status.stage => before.grew,
+            Some(last) if last.status.bytes == status.bytes && last.status.stage == status.stage => last.grew,
             _ => now(),
         };
         server.cloning = Some(CloneProgress {
@@ -177,7 +177,7 @@ async fn read_clone(ctx: &TaskContext, conn: &mut LazyConnection) -> Result<Clon
 async fn finish_rejoin(ctx: &TaskContext, result: RejoinResult) {
     let state_dir = ctx.config.state_dir.clone();
     let operation = result.operation.clone();
-    let cleared = with_timeout(DISK_TIMEOUT, move || {
+    let removal = with_timeout(DISK_TIMEOUT, move || {
         let request_file = store::rejoin_request(&state_dir);
         if let Some(request) = request_file.try_read()?
             && request.operation == operation
@@ -186,7 +186,7 @@ async fn finish_rejoin(ctx: &TaskContext, result: RejoinResult) {
         }
         store::clone_state(&state_dir).remove()
     });
-    if let Err(why) = cleared.await {
+    if let Err(why) = removal.await {
         return warn!(event = "note_kept", %why, "cannot remove the state files of a finished rejoin, retrying");
     }
     info!(
@@ -216,15 +216,19 @@ async fn finish_rejoin(ctx: &TaskContext, result: RejoinResult) {
     });
 }
 
-/// Runs the checks of [`gate`], and persists that a clone is about to start. Returns whether to start it, which is
-/// false for a duplicate request, and for one that is no longer wanted. `before` is when the server's last clone began.
+/// Checks that a clone may erase this server, and persists that it is about to start. Returns whether to start it,
+/// which is false for a duplicate request, and for one that is no longer wanted.
+///
+/// [`clone_checks::check`] examines this server and the donor, and lets [`gate::check`] decide. `previous_clone_began`
+/// is recorded so that the status of the server's previous clone is not mistaken for that of this one.
 ///
 /// # Errors
-/// The gate refuses, or the state file cannot be written. The clone must not start then.
+/// [`ControlError::NotInForce`], which here means a failed precondition: the checks did not pass, or the state file
+/// cannot be written. The clone must not start after any error.
 pub(crate) async fn prepare_clone(
     ctx: &TaskContext,
     action: &MysqlAction,
-    before: Option<String>,
+    previous_clone_began: Option<String>,
 ) -> Result<bool, ControlError> {
     let server = &ctx.shared.server;
     let MysqlAction::Clone(params) = action else {
@@ -245,7 +249,7 @@ pub(crate) async fn prepare_clone(
     }
 
     let donor = ctx.target.at(address)?;
-    let cleared = clone_checks::check(plan, &ctx.target, &donor, &ctx.config.heartbeat.schema)
+    let erase_approval = clone_checks::check(plan, &ctx.target, &donor, &ctx.config.heartbeat.schema)
         .await
         .map_err(|error| ControlError::NotInForce(error.into()))?;
 
@@ -255,7 +259,7 @@ pub(crate) async fn prepare_clone(
         return Ok(false);
     }
 
-    persist_clone_start(ctx, params, before, cleared)
+    persist_clone_start(ctx, params, previous_clone_began, erase_approval)
         .await
         .map_err(|error| ControlError::NotInForce(error.into()))?;
     Ok(true)
@@ -276,12 +280,13 @@ fn is_still_wanted(ctx: &TaskContext, operation: &str) -> bool {
     })
 }
 
-/// Records a clone attempt, first in its state file and then in memory.
+/// Records a clone attempt, first in its state file and then in memory. Logs any data loss that
+/// `--allow-data-loss` has accepted.
 async fn persist_clone_start(
     ctx: &TaskContext,
     params: &CloneParams,
-    before: Option<String>,
-    cleared: Cleared,
+    previous_clone_began: Option<String>,
+    erase_approval: Cleared,
 ) -> Result<(), StoreError> {
     let server = &ctx.shared.server;
     let CloneParams {
@@ -292,7 +297,7 @@ async fn persist_clone_start(
         dropped,
         ..
     } = params;
-    if let Some(losses) = cleared.accepted_losses() {
+    if let Some(losses) = erase_approval.accepted_losses() {
         warn!(event = "rejoin", operation, "{losses}");
     }
 
@@ -307,7 +312,7 @@ async fn persist_clone_start(
         from: from.clone(),
         attempt: *attempt,
         incarnation: ctx.incarnation(),
-        before,
+        before: previous_clone_began,
         dropped: *dropped,
         server_uuid,
     };

@@ -137,7 +137,7 @@ impl Plan {
             }
             Some(Account::Foreign) => self.change_for_foreign(input, account),
             Some(Account::Incomplete) | None => {
-                if self.is_primary(input) || self.role == Role::New {
+                if self.is_primary(input) || self.role == Role::NotYetReplicating {
                     return Ok(Change::Create);
                 }
                 // The account exists on the primary, and replication will bring it.
@@ -184,7 +184,7 @@ impl Plan {
                 let primary = topology.and_then(|topology| topology.primary.as_ref());
                 primary == Some(&input.config.name) && !input.server.is_on("read_only")
             }
-            Role::Replica | Role::New => false,
+            Role::Replica | Role::NotYetReplicating => false,
         }
     }
 

@@ -61,7 +61,7 @@ impl Input<'_> {
     }
 
     /// Returns whether the server is a working primary, which the agent can adopt without a bootstrap.
-    pub(super) fn is_adoptable(&self) -> bool {
+    pub(super) fn is_writable_with_replicas(&self) -> bool {
         self.server.replicas > 0 && !self.server.is_on("read_only")
     }
 

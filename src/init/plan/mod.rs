@@ -86,7 +86,7 @@ fn change_system_tables(plan: &mut Plan, input: &Input<'_>, option_file: &str) -
     }
 
     // `read_only` alone lets administrators write, so the agents would count this server as a second writer.
-    let is_joining = matches!(plan.role, Role::Replica | Role::New);
+    let is_joining = matches!(plan.role, Role::Replica | Role::NotYetReplicating);
     if lifts_read_only || (is_joining && !is_super_read_only) {
         // Another tool may promote an observed server, and no agent would make it writable after a restart.
         let scope = if input.is_observing() { "GLOBAL" } else { "PERSIST" };

@@ -70,7 +70,7 @@ fn join_instructions(input: &Input<'_>, role: Role, hosts: &str) -> String {
     };
 
     let name = file.file_name().unwrap_or_default().to_string_lossy();
-    let hosts_already_replicate = role == Role::Primary && input.is_adoptable();
+    let hosts_already_replicate = role == Role::Primary && input.is_writable_with_replicas();
     let clone = if hosts_already_replicate { "" } else { " --clone" };
     let join = format!("mysql-ha-agent init --join {name}{clone}");
 

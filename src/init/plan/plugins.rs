@@ -17,7 +17,7 @@ impl Plan {
     /// Returns whether `init` itself installs the plugins. On a running replica it does not, because INSTALL PLUGIN
     /// needs the agent's precautions there (`core::durability::plugins`).
     fn installs_plugins(&self) -> bool {
-        matches!(self.role, Role::Primary | Role::New)
+        matches!(self.role, Role::Primary | Role::NotYetReplicating)
     }
 
     /// Returns the plugin libraries that our option file should load.

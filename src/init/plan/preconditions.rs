@@ -9,7 +9,7 @@ use mysql_ha_core::model::message::Message;
 
 /// Fails with the first reason why this host cannot be set up in `role`.
 pub(super) fn check(input: &Input<'_>, role: Role) -> Result<(), Message> {
-    check_role_change(input, role)?;
+    check_config_allows_role(input, role)?;
     check_startup_options(input)?;
 
     let can_restart_agent = input.units().is_some();
@@ -20,9 +20,9 @@ pub(super) fn check(input: &Input<'_>, role: Role) -> Result<(), Message> {
         );
     }
 
-    // mysqld is not trusted, and the path goes into a unit that runs as root.
-    let is_special = |character: char| character.is_control() || "\"\\%".contains(character);
-    if input.server.variable("datadir").contains(is_special) {
+    // mysqld is not trusted, and the path goes into a systemd unit that runs as root.
+    let is_unsafe_in_unit = |character: char| character.is_control() || "\"\\%".contains(character);
+    if input.server.variable("datadir").contains(is_unsafe_in_unit) {
         return Err(
             Message::new("the data directory's path has a quote, backslash, % or control character")
                 .with_hint("rename it"),
@@ -32,16 +32,19 @@ pub(super) fn check(input: &Input<'_>, role: Role) -> Result<(), Message> {
 }
 
 /// Rejects a `bootstrap` or `rejoin` that the configuration forbids. It would fail after all the other steps.
-fn check_role_change(input: &Input<'_>, role: Role) -> Result<(), Message> {
-    let bootstraps = role == Role::Primary && !input.is_adoptable();
+///
+/// A first primary needs `bootstrap` unless it is writable and has connected replicas, in which case the agent adopts
+/// it as it is. A server that does not replicate yet needs `rejoin`, which attaches or clones it.
+fn check_config_allows_role(input: &Input<'_>, role: Role) -> Result<(), Message> {
+    let needs_bootstrap = role == Role::Primary && !input.is_writable_with_replicas();
 
-    if input.is_observing() && (bootstraps || role == Role::New) {
+    if input.is_observing() && (needs_bootstrap || role == Role::NotYetReplicating) {
         return Err(
             Message::new("failover.mode is observe, so the agent cannot promote, attach or clone this server")
                 .with_hint("set up replication yourself first, or use another failover.mode"),
         );
     }
-    if bootstraps && input.config.failover.priority == 0 {
+    if needs_bootstrap && input.config.failover.priority == 0 {
         return Err(
             Message::new("failover.priority is 0, so this server cannot be the first primary")
                 .with_hint("raise it, or use --bootstrap on another host"),

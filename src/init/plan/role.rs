@@ -12,12 +12,15 @@ use mysql_ha_core::model::records::AgentRecord;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Role {
-    /// It will be the first primary.
+    /// It will be the first primary. The agent adopts it as it is if it is writable and has connected replicas.
+    /// Otherwise it needs a bootstrap.
     Primary,
-    /// It already replicates from the primary.
+    /// It already replicates from the primary, but is not in the cluster's topology yet.
     Replica,
-    /// It does not replicate yet.
-    New,
+    /// It does not replicate yet, and will become a replica. It need not be empty: it holds a restored backup, or
+    /// `--clone` will replace its data.
+    #[serde(rename = "new")]
+    NotYetReplicating,
     /// It is in the cluster's topology.
     Member,
 }
@@ -88,7 +91,7 @@ fn check_first_primary(input: &Input<'_>) -> Result<(), Message> {
         );
     }
 
-    if input.is_adoptable() || args.bootstrap {
+    if input.is_writable_with_replicas() || args.bootstrap {
         return Ok(());
     }
 
@@ -124,7 +127,7 @@ fn joining_role(input: &Input<'_>, primary: &AgentRecord) -> Result<Role, Messag
     match sources {
         [] => {
             check_new_replica(input, primary)?;
-            Ok(Role::New)
+            Ok(Role::NotYetReplicating)
         }
         [_] if has_agent_account(input) => Ok(Role::Replica),
         [_] => Err(
@@ -191,6 +194,7 @@ fn check_new_replica(input: &Input<'_>, primary: &AgentRecord) -> Result<(), Mes
     Ok(())
 }
 
+/// Returns whether the agent's MySQL account is ready for use on this server.
 fn has_agent_account(input: &Input<'_>) -> bool {
     input.accounts.get(&input.config.mysql.user) == Some(&Account::Ready)
 }

@@ -72,14 +72,14 @@ impl Plan {
 
     /// Makes this server the first primary or a replica, unless it already works as one.
     pub(super) fn bootstrap_or_rejoin(&mut self, input: &Input<'_>) {
-        if self.role == Role::Primary && !input.is_adoptable() {
+        if self.role == Role::Primary && !input.is_writable_with_replicas() {
             self.add(
                 "make this server the first primary; this briefly interrupts its writes",
                 Action::Bootstrap,
             );
         }
 
-        if self.role == Role::New
+        if self.role == Role::NotYetReplicating
             && let Some(primary) = primary(input.cluster, &input.config.name)
         {
             let args = input.args;

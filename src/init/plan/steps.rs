@@ -70,7 +70,7 @@ impl Plan {
 
     /// Returns whether a clone will replace this server's data.
     pub(super) fn will_clone(&self, input: &Input<'_>) -> bool {
-        self.role == Role::New && input.args.clone
+        self.role == Role::NotYetReplicating && input.args.clone
     }
 
     pub(super) fn add(&mut self, text: impl Into<String>, action: Action) {

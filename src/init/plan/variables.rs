@@ -62,7 +62,7 @@ impl Plan {
     /// Gives a new replica, or the first server of a standby, a `server_id` unless it has a distinct one.
     fn assign_server_id(&mut self, input: &Input<'_>) {
         let starts_standby = self.role == Role::Primary && input.args.share.is_some();
-        if self.role != Role::New && !starts_standby {
+        if self.role != Role::NotYetReplicating && !starts_standby {
             return;
         }
 

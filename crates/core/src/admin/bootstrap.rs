@@ -26,7 +26,8 @@ use crate::model::time::Wall;
 use crate::model::voting::VotingRules;
 use crate::records::topology::new_member;
 
-/// Returns the first `topology`. `candidate` is the configuration of the intended first primary.
+/// Returns the first `topology`. `candidate` is the configuration of the intended first primary. `facts` describes
+/// its server, which this module calls "this server".
 ///
 /// # Errors
 /// The reason for refusing, usually with a hint.
@@ -37,8 +38,8 @@ pub fn first(
     since: Wall,
 ) -> Result<Topology, Message> {
     check_znodes(snapshot)?;
-    let own = findings::agent(snapshot, &candidate.name)?;
-    check_promotable(candidate, own, snapshot, facts)?;
+    let candidate_agent = findings::agent(snapshot, &candidate.name)?;
+    check_promotable(candidate, candidate_agent, snapshot, facts)?;
     check_other_servers(&candidate.name, snapshot, facts)?;
     check_has_watermark(snapshot, facts)?;
 
@@ -46,7 +47,7 @@ pub fn first(
     let members = BTreeMap::from([(candidate.name.clone(), member)]);
     // Never reuse an epoch if the cluster ran before. The claim increments it again.
     let epoch = snapshot.lease.record().map_or(0, |lease| lease.epoch + 1);
-    let durability = initial_durability(candidate, own, facts);
+    let durability = initial_durability(candidate, candidate_agent, facts);
 
     let topology = Topology::initial(
         &candidate.cluster,
@@ -84,14 +85,17 @@ fn check_znodes(snapshot: &ClusterSnapshot) -> Result<(), Message> {
     Ok(())
 }
 
-/// Checks that the candidate's agent, whose record is `own`, monitors this server and may promote it.
+/// Checks that the candidate's agent monitors this server and may promote it.
+///
+/// This also refuses a server whose accounts a loaded SQL dump has replaced, because MySQL would deny the agent's login
+/// after a restart.
 fn check_promotable(
     candidate: &NodeConfig,
-    own: &AgentRecord,
+    candidate_agent: &AgentRecord,
     snapshot: &ClusterSnapshot,
     facts: &ServerFacts,
 ) -> Result<(), Message> {
-    let monitors_this_server = own
+    let monitors_this_server = candidate_agent
         .server
         .as_ref()
         .is_some_and(|server| server.server_uuid == facts.server_uuid);
@@ -99,14 +103,14 @@ fn check_promotable(
         return Err(Message::new("the agent with this name is not monitoring this server")
             .with_hint("check that 'name' is unique"));
     }
-    if let Some(why) = problems::dump(own) {
+    if let Some(why) = problems::accounts_replaced_by_dump(candidate_agent) {
         return Err(why.clone());
     }
 
     if candidate.mode == Mode::Observe {
         return Err("failover.mode is observe, so this agent cannot promote its server".into());
     }
-    if candidate.priority == 0 || own.manually_fenced || snapshot.pause.present().is_some() {
+    if candidate.priority == 0 || candidate_agent.manually_fenced || snapshot.pause.present().is_some() {
         return Err(Message::new(
             "this server cannot be promoted: failover.priority is 0, the server is manually fenced, or failover is \
              paused",
@@ -181,7 +185,8 @@ pub(crate) fn bootstrap_blocker(
     None
 }
 
-/// Checks that this server has received the whole watermark of the last lease, if there is one.
+/// Checks that this server has received the whole watermark of the last lease, if there is one. The watermark is
+/// the GTID set that the last primary had executed before its last acknowledged heartbeat.
 fn check_has_watermark(snapshot: &ClusterSnapshot, facts: &ServerFacts) -> Result<(), Message> {
     let Some(lease) = snapshot.lease.record() else {
         return Ok(());
@@ -203,7 +208,7 @@ fn check_has_watermark(snapshot: &ClusterSnapshot, facts: &ServerFacts) -> Resul
 }
 
 /// Returns the initial durability record: an empty sync set, and this server's current incarnation.
-fn initial_durability(candidate: &NodeConfig, own: &AgentRecord, facts: &ServerFacts) -> Durability {
+fn initial_durability(candidate: &NodeConfig, candidate_agent: &AgentRecord, facts: &ServerFacts) -> Durability {
     // No replica can acknowledge yet, so a lossless cluster starts degraded.
     let lossless = candidate.durability == DurabilityMode::Lossless;
     let mut durability = Durability {
@@ -211,7 +216,7 @@ fn initial_durability(candidate: &NodeConfig, own: &AgentRecord, facts: &ServerF
         ..Durability::without_members(candidate.durability_settings())
     };
 
-    let incarnation = own
+    let incarnation = candidate_agent
         .server
         .as_ref()
         .map(|server| server.incarnation.clone())

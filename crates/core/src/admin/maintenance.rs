@@ -311,7 +311,7 @@ fn check_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) -> Resul
     }
 
     let is_sync_set_settled = if non_sync::is_listed(snapshot, name) {
-        let vote_counts = topology.standby().is_some() || durability.retains_all(name, &server.incarnation);
+        let vote_counts = topology.standby().is_some() || durability.retains_acked_writes(name, &server.incarnation);
         durability.counts_on(name) && server.acknowledging && vote_counts
     } else {
         agent.non_sync || is_left_out_for_its_zone(snapshot, topology, name, agent, primary)

@@ -1,5 +1,12 @@
 //! Maintains the sync set in `lossless` mode, and keeps semi-sync consistent with it.
 //!
+//! Terms:
+//!
+//! - The *sync set* lists the replicas that may acknowledge commits. Each commit waits for k of them, the *ack count*.
+//! - A member's *incarnation* (`ServerRecord::incarnation`) is an identifier that changes whenever the member may have
+//!   lost transactions that it had received, as at a host reboot or a clone.
+//! - A heartbeat's *watermark* is the GTID set that the primary had executed before it wrote that heartbeat.
+//!
 //! **The sync set S always contains every server that can acknowledge.** The hazards and their rules:
 //!
 //! - A replica r acknowledges before it is recorded, so an election could miss a write that only r has. → The primary
@@ -281,12 +288,16 @@ pub(crate) fn record_incarnation(ctx: &Context<'_>, state: &mut SyncState) -> Op
 }
 
 /// Updates which sync set members have a new incarnation, and the watermark that each of them has to receive.
+///
+/// Such a member may have lost writes that it acknowledged, so its vote does not count. Its watermark comes from an
+/// acknowledged heartbeat sent after we first saw the new incarnation, and thus covers all those writes. Once set, the
+/// watermark stays fixed so that the member can reach it. Yet another incarnation starts the wait again.
 fn track_new_incarnations(ctx: &Context<'_>, state: &mut SyncState, durability: &Durability) {
     let tracked_before = std::mem::take(&mut state.new_incarnations);
 
     for name in &durability.sync {
         let Some(server) = ctx.server_of(name) else { continue };
-        let vote_counts = durability.retains_all(name, &server.incarnation);
+        let vote_counts = durability.retains_acked_writes(name, &server.incarnation);
         if vote_counts {
             continue;
         }
@@ -306,6 +317,7 @@ fn track_new_incarnations(ctx: &Context<'_>, state: &mut SyncState, durability: 
     }
 }
 
+/// Returns whether a member has received all that it may have lost. False until its watermark is known.
 fn has_received_watermark(ctx: &Context<'_>, name: &str, pending: &NewIncarnation) -> bool {
     let Some(watermark) = &pending.watermark else {
         return false;

@@ -505,7 +505,7 @@ pub(crate) fn lacks_data(agent: &AgentRecord) -> bool {
 
 /// Returns the problem that `agent` has published if a loaded dump has replaced its server's accounts.
 #[must_use]
-pub fn dump(agent: &AgentRecord) -> Option<&Message> {
+pub fn accounts_replaced_by_dump(agent: &AgentRecord) -> Option<&Message> {
     published(agent, IneligibleKind::Dump)
 }
 

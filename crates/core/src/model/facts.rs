@@ -55,6 +55,9 @@ pub struct ServerFacts {
     /// The connections that read its binary log.
     pub dump_threads: Vec<DumpThread>,
     /// Identifies this mysqld process by the boot id and its start.
+    ///
+    /// It changes with every mysqld restart, unlike `ServerRecord::incarnation`, which changes only when transactions
+    /// may have been lost. `data_incarnation` derives that one from this one.
     pub incarnation: String,
     /// How often this server has fallen below its GTID high-water mark ([`crate::model::high_water_mark`]).
     pub losses: u64,

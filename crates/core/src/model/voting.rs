@@ -18,7 +18,7 @@ pub trait VotingRules {
     /// Returns true if this incarnation is certain to have everything that the server ever acknowledged
     /// (`docs/internals/hazards.md#7-relay-log-loss`). Without an entry, any incarnation qualifies unless its data was
     /// replaced. The last writer needs no entry as long as its data was never replaced.
-    fn retains_all(&self, name: &str, incarnation: &str) -> bool;
+    fn retains_acked_writes(&self, name: &str, incarnation: &str) -> bool;
 
     /// Records the primary's own incarnation if needed. A primary has executed everything it acknowledged, so its vote
     /// normally suffices in any incarnation (`docs/internals/hazards.md#13-last-writer-lockout`). If its commits are
@@ -35,7 +35,7 @@ impl VotingRules for Durability {
         (self.sync.len() + 1).saturating_sub(ack_count).max(1)
     }
 
-    fn retains_all(&self, name: &str, incarnation: &str) -> bool {
+    fn retains_acked_writes(&self, name: &str, incarnation: &str) -> bool {
         match self.incarnations.get(name) {
             None => losses(incarnation).is_none(),
             Some(known) if known.starts_with(ANY_BOOT) => losses(known) == losses(incarnation),

@@ -486,7 +486,7 @@ fn check_donor<'a>(ctx: &Context<'a>, topology: &Topology, name: &str) -> Result
     if !server.errant.is_empty() {
         return Err("the server has errant transactions".into());
     }
-    if let Some(why) = problems::dump(agent) {
+    if let Some(why) = problems::accounts_replaced_by_dump(agent) {
         return Err(why.clone());
     }
     // A clone would inherit the gap but not the record of it. The last writer's data is authoritative.

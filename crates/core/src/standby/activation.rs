@@ -1,4 +1,7 @@
 //! Decides whether the standby leader may take over. The usual claim and promotion then enable writes.
+//!
+//! The source is the cluster or external server from which this standby cluster replicates. The standby leader is the
+//! local server. When a check does not pass, its `Err` is the outcome to act on instead: a wait or a refusal.
 
 use std::time::Duration;
 
@@ -43,7 +46,7 @@ pub(crate) fn check<'a>(ctx: &Context<'a>, term: Term<'_>, link: &Link) -> Optio
     Some(approved.map(|_approved| Takeover { request, _approved }))
 }
 
-/// Checks a takeover that the source has offered in a site switchover.
+/// Checks a takeover that the source has offered in a site switchover. `final_set` is all that it has committed.
 fn check_offer(ctx: &Context<'_>, link: &Link, final_set: &GtidSet) -> Checked<Approved> {
     check_caught_up(ctx, link, final_set)?;
     check_hook(ctx, wait)
@@ -131,6 +134,10 @@ fn source_reported_after(remote: &RemoteView, moment: Moment) -> Option<&RemoteS
 }
 
 /// Checks a forced promotion: the source's grace period is over, and the standby leader has applied its relay log.
+///
+/// During the grace period ([`Link::grace`]), the source may enable writes without asking this standby cluster whether
+/// it has taken over. After it, we stop the local IO thread and apply what it has received. That wait is `exclusive`:
+/// it pauses the standby leader's upkeep, in which [`upstream::follow`] would start the IO thread again.
 fn check_forced(ctx: &Context<'_>, link: &Link, request: &Versioned<SwitchoverRequest>) -> Checked<()> {
     if !source_grace_is_over(ctx, link, request) {
         let seconds = link.grace().as_secs();
@@ -141,13 +148,13 @@ fn check_forced(ctx: &Context<'_>, link: &Link, request: &Versioned<SwitchoverRe
         return Err(wait(text));
     }
 
-    let Err(next_action) = upstream::stopped(ctx, request.first_seen) else {
+    let Err(next_action) = upstream::drain_relay_log(ctx, request.first_seen) else {
         return Ok(());
     };
 
     // Give up if the applier still fails after a restart.
-    let restarts = ctx.attempts(MysqlKind::StartApplier).since(request.first_seen);
-    if restarts.has_returned()
+    let applier_restarts = ctx.attempts(MysqlKind::StartApplier).since(request.first_seen);
+    if applier_restarts.has_returned()
         && let Some(channel) = ctx.channel()
         && !channel.sql_error.is_empty()
     {

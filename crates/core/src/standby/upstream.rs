@@ -202,7 +202,7 @@ pub(crate) fn reconcile(ctx: &Context<'_>, link: &Link) -> Option<MysqlAction> {
 
 /// Returns the standby leader's executed set once its IO thread has stopped and its relay log is applied. Until then,
 /// the error is the next action to take. The stop was first requested at `since`.
-pub(crate) fn stopped(ctx: &Context<'_>, since: Moment) -> Result<GtidSet, MysqlAction> {
+pub(crate) fn drain_relay_log(ctx: &Context<'_>, since: Moment) -> Result<GtidSet, MysqlAction> {
     let has_stopped = ctx.attempts(MysqlKind::StopIo).since(since).succeeded_at().is_some();
     let has_new_reading = ctx.facts_at() > Some(since);
     if !has_stopped || !has_new_reading {

@@ -39,7 +39,7 @@ pub(super) fn writes_disabled(ctx: &Context<'_>, since: Moment) -> Option<Writes
 /// Returns the evidence for the leader of a standby, which changes its data only by replication. Until then, returns
 /// the next action.
 pub(super) fn replication_stopped(ctx: &Context<'_>, since: Moment) -> Result<WritesDisabled, MysqlAction> {
-    upstream::stopped(ctx, since).map(|final_set| WritesDisabled { final_set })
+    upstream::drain_relay_log(ctx, since).map(|final_set| WritesDisabled { final_set })
 }
 
 /// Evidence that the standby leader has executed the final set from healthy upstream replicas, and could take over.

@@ -43,25 +43,25 @@ fn all_read_only_servers_get_a_bootstrap_hint() {
 fn last_writer_suffices_only_in_the_incarnation_that_has_its_data() {
     let topology = bootstrapped(&mut lost()).unwrap();
     assert_eq!((topology.last_writer.as_deref(), topology.epoch), (Some("db2"), 8));
-    assert!(topology.durability.retains_all("db2", "boot"));
+    assert!(topology.durability.retains_acked_writes("db2", "boot"));
     let incarnation = |incarnation: &str| {
         let incarnation = incarnation.to_owned();
         lost().with(move |w| w.agent("db2").incarnation = incarnation)
     };
     let cloned = bootstrapped(&mut incarnation("boot+2")).unwrap().durability;
     assert!(
-        cloned.retains_all("db2", "boot+2") && cloned.retains_all("db2", "next boot+2"),
+        cloned.retains_acked_writes("db2", "boot+2") && cloned.retains_acked_writes("db2", "next boot+2"),
         "{cloned:?}"
     );
     assert!(
-        !cloned.retains_all("db2", "boot+3") && !cloned.retains_all("db2", "boot"),
+        !cloned.retains_acked_writes("db2", "boot+3") && !cloned.retains_acked_writes("db2", "boot"),
         "{cloned:?}"
     );
     let unsynced = bootstrapped(&mut incarnation("boot+2").with(|w| w.facts().synced_commits = false))
         .unwrap()
         .durability;
     assert!(
-        unsynced.retains_all("db2", "boot+2") && !unsynced.retains_all("db2", "next boot+2"),
+        unsynced.retains_acked_writes("db2", "boot+2") && !unsynced.retains_acked_writes("db2", "next boot+2"),
         "{unsynced:?}"
     );
 }

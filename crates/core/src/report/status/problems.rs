@@ -213,7 +213,7 @@ const NEEDS_OPERATOR: [Reason; 6] = [
 
 /// Returns the most important problem that the record of a member's running agent shows, if any.
 fn agent_problem(snapshot: &ClusterSnapshot, member: &MemberStatus, agent: &AgentRecord) -> Option<Message> {
-    if let Some(dump) = problems::dump(agent) {
+    if let Some(dump) = problems::accounts_replaced_by_dump(agent) {
         return Some(dump.clone());
     }
 

@@ -225,7 +225,7 @@ fn pre_voters<'a>(ctx: &Context<'_>, durability: &'a Durability, lease: &Version
                 .is_some_and(|agent| agent.suspects == Some(lease.version));
         let vote_would_count = ctx
             .server_of(name)
-            .is_some_and(|server| durability.retains_all(name, &server.incarnation));
+            .is_some_and(|server| durability.retains_acked_writes(name, &server.incarnation));
         if suspects && vote_would_count {
             names.push(name.as_str());
         }

@@ -1,4 +1,4 @@
-//! Finds and reports errant transactions on a replica.
+//! Finds and reports errant transactions on a replica: those that it has executed and the primary lacks.
 
 use super::available::Available;
 use super::source;
@@ -70,15 +70,21 @@ fn describe_consequences(ctx: &Context<'_>) -> String {
 ///
 /// This precedes enabling semi-sync, since a diverged member cannot vote. The published set may be stale, for example
 /// after an operator injects an empty transaction, so we query the primary directly.
-pub(super) fn compare(server: Available<'_>, replica: &mut Replica) -> Option<Outcome> {
+///
+/// Returns the outcome that requests the comparison and waits for it. `None` means that there is nothing to wait for:
+/// no comparison is needed, or the current one has returned, even with an error.
+///
+/// The result does not come back through this function. Any errant GTIDs arrive in `ctx.view.server.errant`, which the
+/// caller checks first, and [`report`] then handles them.
+pub(super) fn request_comparison(server: Available<'_>, replica: &mut Replica) -> Option<Outcome> {
     let Available { ctx, upstream, .. } = server;
     let Some(extra) = gtids_to_compare(server) else {
         replica.compared = None;
         return None;
     };
 
-    let asked = track_comparison(ctx, replica, &extra);
-    if ctx.attempts(MysqlKind::Compare).since(asked).has_returned() {
+    let requested_at = track_comparison(ctx, replica, &extra);
+    if ctx.attempts(MysqlKind::Compare).since(requested_at).has_returned() {
         return None;
     }
 

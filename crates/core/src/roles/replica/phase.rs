@@ -119,7 +119,7 @@ fn cleared<'a>(
     if !ctx.view.server.errant.is_empty() {
         return Err(Phase::Diverged);
     }
-    if let Some(outcome) = diverged::compare(server, replica) {
+    if let Some(outcome) = diverged::request_comparison(server, replica) {
         return Err(Phase::Comparing(outcome));
     }
 

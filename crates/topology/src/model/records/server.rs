@@ -120,6 +120,9 @@ pub struct ServerRecord {
     pub divergence: Option<DivergenceRecord>,
     /// Changes whenever received transactions may have been lost: with a host reboot, and under `relay_log_recovery`
     /// with a mysqld restart (`docs/internals/hazards.md#7-relay-log-loss`).
+    ///
+    /// Replacing the data changes it too. It differs from the agent's `ServerFacts::incarnation`, which identifies the
+    /// mysqld process and changes with every restart.
     pub incarnation: String,
     /// The last epoch known to have enabled writes before this observation. The record therefore covers everything
     /// received in earlier epochs. None before the first such observation.
