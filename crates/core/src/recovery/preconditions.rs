@@ -224,7 +224,10 @@ pub fn rejoin_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<M
     if topology.handover.is_some() || has_active_request {
         return Some("a switchover is in progress".into());
     }
-    if !pending.manual && ctx.view.snapshot.pause.present().is_some() {
+
+    let pause = &ctx.view.snapshot.pause;
+    let is_paused = pause.present().is_some() || pause.is_unreadable();
+    if is_paused && !pending.manual {
         return Some("failover is paused".into());
     }
 

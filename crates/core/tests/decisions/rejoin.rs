@@ -586,6 +586,22 @@ fn policy_clones_only_diverged_servers() {
     );
 }
 
+#[test]
+fn an_unreadable_pause_prevents_an_automatic_clone() {
+    let mut world = ready().with(|world| {
+        world.view.server.rejoin = None;
+        world.view.config.rejoin = Policy::Clone;
+        world.channel().io_error = "Got fatal error 1236: the source has purged required binary logs".into();
+    });
+    assert!(from(&world.clone().step()).is_some());
+
+    world.view.snapshot.pause = Node::Unreadable {
+        why: "not JSON".into(),
+        version: 0,
+    };
+    assert_eq!(from(&world.step()), None);
+}
+
 /// db2's errant transactions. The first `unacknowledged` were never acknowledged to a client.
 fn examined(whole: bool, unacknowledged: u64) -> Examined {
     let unacknowledged = if unacknowledged == 0 {
