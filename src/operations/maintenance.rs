@@ -498,7 +498,9 @@ async fn switch_over(
         let why = Message::new("the primary cannot hand over: it is not responding").with_hint("mysql-ha-agent status");
         return Err(refused(why));
     }
-    plan.warnings = side_effects::inspect(config, &snapshot, plan.to.as_deref()).await;
+
+    let warnings = side_effects::inspect(config, &snapshot, plan.to.as_deref()).await;
+    plan.warnings.extend(warnings);
 
     let by = asked_by(config, Some("maintenance"));
     let timeout = args.timeout.min(promote::DEFAULT_TIMEOUT);
