@@ -9,7 +9,8 @@ use super::imports::{self, Edges};
 /// Each directory of `src` and of the topology crate, and the other directories that it may import.
 const MAY_USE: &[(&str, &[&str])] = &[
     ("model", &[]),
-    ("tls", &[]),
+    // A TLS problem is reported as a `Message`.
+    ("tls", &["model"]),
     ("config", &[]),
     ("binlog", &[]),
     ("os", &[]),
