@@ -101,6 +101,7 @@ pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -
     };
 
     let mut setup = Setup::read(args, path)?;
+    // An interrupted `init` may have left a rejoin or clone to the agent. Let it finish before inspecting the server.
     let may_resume = setup.draft.exists && !args.dry_run && !args.restore;
     if may_resume && let Some(previous) = &setup.previous {
         apply::await_rejoin(previous, reporter).await;
@@ -113,6 +114,7 @@ pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -
     observe::resolve_replicas(replica_entries, &local.config, &local.server)
         .await
         .map_err(usage)?;
+    // Only checks that no other user can have written to them.
     private_directories(&local.config)?;
 
     let mut tree = session::open(&local.config).await?;

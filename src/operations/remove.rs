@@ -67,6 +67,8 @@ pub(crate) async fn remove(
         };
 
         for name in names {
+            // `None` if no account must be dropped: the member is outside the sync set without an eviction, or the
+            // cluster is not `lossless`.
             let evicted_users = membership::check_removable(&topology.record, &snapshot, name).map_err(refused)?;
             if let Some(users) = evicted_users {
                 check_no_access(config, &topology.record, &snapshot, name, users, names)

@@ -27,11 +27,12 @@ pub(super) async fn run(restorer: &mut Restorer<'_>, clone: bool) -> Result<Stri
     let name = restorer.name();
     let restore = match restorer.recorded_restore() {
         Some(restore) => restore,
-        // ZooKeeper has lost the record, so nothing is known about the data.
+        // ZooKeeper has lost the record, so nothing is known about the data. The default, `Loading`, forces a clone.
         None if restorer.has_state_file()? => Restore::default(),
         None => return without_restore(restorer).await,
     };
 
+    // An unfinished `--discard-later-writes` has asked the primary to step down, and `check_replica` needs a primary.
     let has_stopped_writes = matches!(restore.phase, RestorePhase::StoppingWrites { .. });
     if !has_stopped_writes {
         check_replica(&restorer.cluster(), name)?;
@@ -52,6 +53,7 @@ pub(super) async fn run(restorer: &mut Restorer<'_>, clone: bool) -> Result<Stri
     }
 
     if has_stopped_writes {
+        // Withdraw the request to step down, and wait until the cluster has a primary again.
         restorer.record(&restore, RestorePhase::Ready).await?;
         restorer.wait_for(|cluster| check_replica(cluster, name)).await?;
     }

@@ -81,6 +81,7 @@ async fn replay_from(restorer: &mut Restorer<'_>, source: &Source, goal: &GtidSe
             return Err(RestoreError::Obstacle(problem.into()));
         }
 
+        // Only the applier stops at `goal`. The IO thread would fill the disk with later transactions.
         let has_received_all = channel.retrieved.contains(&missing);
         if has_received_all && channel.io != IoThread::No {
             server.stop_receiving().await?;

@@ -77,7 +77,8 @@ pub(crate) async fn prestart(config: &Config, dry_run: bool) -> Report {
         }
     }
 
-    // mysqld starts now, with or without a rewind. Record that last, so that a delayed start is not recorded.
+    // mysqld starts now and may commit the transactions in this binlog, so no later run may rewind it. Record the start
+    // last, so that a delayed start is not recorded.
     let state_dir = config.state_dir.clone();
     if let Err(no_rewind) = on_blocking_thread(move || binlog.record_start(&state_dir)).await {
         report.warnings.push(no_rewind.why);

@@ -109,6 +109,9 @@ impl History {
     }
 
     /// Checks a new reading against the baseline, and then makes it the baseline.
+    ///
+    /// Sets `is_broken` if GTIDs have vanished, or if a replica has gained the primary's GTIDs without receiving them.
+    /// A dump that was loaded into the primary sets it only if another member lacks the dump's GTIDs.
     fn compare_and_advance(&mut self, ctx: &Context<'_>, facts: &ServerFacts) {
         let primary_uuid = replicated_primary_uuid(ctx, facts);
         let retrieved = match &facts.channel {
@@ -136,6 +139,7 @@ impl History {
                 let has_gained_without_receiving = !retrieved.contains(&previously_unexplained);
                 self.is_broken |= has_gained_without_receiving;
 
+                // The retrieved set is read first, so these may have arrived just after it. The next reading decides.
                 let gained = facts.executed.of_server(primary_uuid).subtract(&baseline.executed);
                 self.unexplained = gained.subtract(&retrieved);
             }

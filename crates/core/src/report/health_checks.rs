@@ -101,6 +101,7 @@ impl<'a> HealthCheck<'a> {
         let age = self.now.since(*read_at);
 
         // A slow server may delay the facts while it answers the liveness query. It must stay in the load balancer.
+        // Its old facts therefore count as fresh, unless the last probe attempt has failed.
         let slow = matches!(self.server.health, Health::Slow { .. }) && !self.server.probe_retrying;
         if age > max_probe_age(self.config()) && !slow {
             return Err(format!("the server was last seen {} ago", written(age)).into());

@@ -167,7 +167,7 @@ fn check_hooks(request: Request<'_>) -> Result<(), Objection> {
         return Err(Objection::Permanent(why.clone().context(subject)));
     }
 
-    // Only a target that has the hook publishes a result.
+    // A target that has the hook always publishes a result, whose `operation` is empty until the hook has answered.
     let Some(result) = target_agent(request).and_then(|agent| agent.record.pre_promote.as_ref()) else {
         return Ok(());
     };
