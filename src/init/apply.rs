@@ -19,7 +19,6 @@ use crate::mysql::connection::error::MysqlError;
 use crate::mysql::sessions::unlogged::{DISABLE_LOGGING, ENABLE_LOGGING};
 use crate::operations::session::{self, Tree};
 use crate::operations::{Reporter, bootstrap, rejoin};
-use crate::os::runtime::exit::{Exit, SubcommandError};
 use crate::os::systemd::systemctl::Systemctl;
 use crate::store;
 use mysql_ha_core::eligibility::problems;
@@ -107,7 +106,10 @@ impl Executor<'_> {
         };
         self.tree.until(TIMEOUT, |cluster| !reports_dump(cluster)).await;
 
-        bootstrap::bootstrap(self.config).await.map(drop).map_err(failed)
+        bootstrap::bootstrap(self.config)
+            .await
+            .map(drop)
+            .map_err(|error| error.step_message())
     }
 
     /// Makes this server a replica, once its agent is ready. With a `donor`, it clones that member first.
@@ -122,7 +124,7 @@ impl Executor<'_> {
         };
         let unit_to_start = if args.clone { self.unit } else { None };
         tokio::select! {
-            result = rejoin::rejoin(self.config, &args, self.reporter) => result.map(drop).map_err(failed),
+            result = rejoin::rejoin(self.config, &args, self.reporter) => result.map(drop).map_err(|error| error.step_message()),
             never = start_after_clone(unit_to_start) => never,
         }
     }
@@ -167,15 +169,6 @@ impl Executor<'_> {
         );
         Err(Message::new(text).with_hint("journalctl -u 'mysql-ha-agent*'"))
     }
-}
-
-/// Returns why a subcommand has failed as a step. It must not say that nothing was changed, because earlier steps ran.
-fn failed(error: SubcommandError) -> Message {
-    let message = error.message.map_text(|text| text.trim_end().to_owned());
-    if error.exit == Exit::Refused {
-        return message.context("refused");
-    }
-    message
 }
 
 /// Waits for a rejoin or clone that an interrupted run left to the agent. The plan then covers whatever is missing.

@@ -41,8 +41,7 @@ impl RestoreError {
             Self::Control(error) => error.message(),
             Self::Address(error) => error.message(),
             Self::Store(error) => error.message(),
-            Self::Operation(error) if error.changed_nothing => error.message.clone().context("refused"),
-            Self::Operation(error) => error.message.clone(),
+            Self::Operation(error) => error.step_message(),
         }
     }
 

@@ -45,8 +45,8 @@ impl From<Exit> for ExitCode {
 pub struct SubcommandError {
     pub(crate) exit: Exit,
     pub(crate) message: Message,
-    /// Whether to tell the operator that nothing was changed. A caller that has made changes keeps only `message`.
-    pub(crate) changed_nothing: bool,
+    /// Whether to tell the operator that nothing was changed.
+    changed_nothing: bool,
 }
 
 impl SubcommandError {
@@ -56,6 +56,16 @@ impl SubcommandError {
             message: message.into(),
             changed_nothing: false,
         }
+    }
+
+    /// Returns the message for a caller that ran the subcommand as one of its steps. It does not say that nothing was
+    /// changed, because earlier steps may have changed something.
+    pub(crate) fn step_message(&self) -> Message {
+        let message = self.message.clone().map_text(|text| text.trim_end().to_owned());
+        if self.changed_nothing {
+            return message.context("refused");
+        }
+        message
     }
 
     /// Returns the message as it is printed.
