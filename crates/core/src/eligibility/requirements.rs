@@ -22,6 +22,8 @@ pub struct Requirement {
     pub fix: &'static str,
     /// What `init` does about an unsuitable value. `None` if this table leaves it to `check`.
     pub init: Option<Init>,
+    /// Whether messages leave the value out, because it may hold secrets.
+    is_secret: bool,
 }
 
 /// When a requirement must be met.
@@ -65,14 +67,20 @@ impl Requirement {
         }
     }
 
-    /// Describes the unsuitable value. Does not show statements, which may hold secrets.
+    /// Describes the unsuitable value. Does not show a secret one.
     pub fn finding(&self, variables: &BTreeMap<String, String>) -> Message {
-        let holds_statements = self.fix == UNSEEN_SQL;
         let problem = match variables.get(self.variable) {
-            Some(value) if !holds_statements => format!("{}={value}", self.variable),
+            Some(value) if !self.is_secret => format!("{}={value}", self.variable),
             _ => format!("{} is set", self.variable),
         };
         Message::new(problem).with_hint(self.hint())
+    }
+
+    const fn secret(self) -> Self {
+        Self {
+            is_secret: true,
+            ..self
+        }
     }
 
     const fn init(self, init: Init) -> Self {
@@ -98,6 +106,7 @@ const fn row(
         accepts,
         fix,
         init: None,
+        is_secret: false,
     }
 }
 
@@ -200,8 +209,8 @@ pub const ALL: &[Requirement] = &[
         "keep the logs for longer than a member may be down, or it needs a clone"),
     row(RISKY, Advised, "default_storage_engine", |value| value == "InnoDB",
         "use InnoDB, or a crash can lose or damage rows"),
-    row(RISKY, Advised, "init_file", str::is_empty, UNSEEN_SQL),
-    row(RISKY, Advised, "init_replica", str::is_empty, UNSEEN_SQL),
+    row(RISKY, Advised, "init_file", str::is_empty, UNSEEN_SQL).secret(),
+    row(RISKY, Advised, "init_replica", str::is_empty, UNSEEN_SQL).secret(),
     row(RISKY, Advised, "innodb_doublewrite", |value| !matches!(value, "OFF" | "DETECT_ONLY"),
         "turn it on unless the storage writes pages atomically, or a host crash can damage the data"),
     row(RISKY, Advised, "innodb_force_recovery", |value| value == "0", NO_WRITES),
