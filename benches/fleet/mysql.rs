@@ -168,6 +168,7 @@ impl ReplicaSet {
                 sql_error: String::new(),
                 sql_errno: 0,
                 worker_table_dropped: false,
+                heartbeat_conflict: false,
             }),
             replicas: self.replicas(host).map(uuid).collect(),
             dump_threads: self.replicas(host).map(dump_thread).collect(),

@@ -37,8 +37,13 @@ impl Changes {
     }
 }
 
-/// Returns whether `statement` is the heartbeat that `mysql::probe` writes.
+/// Returns whether `statement` is part of a heartbeat or a marker (`mysql::replication::heartbeat_table`).
 fn is_agent_statement(statement: &[u8], schema: &str) -> bool {
+    let delete_marker = format!("DELETE FROM `{schema}`.heartbeat WHERE server_uuid = 'marker-");
+    if let Some([number @ .., b'\'']) = statement.strip_prefix(delete_marker.as_bytes()) {
+        return number.iter().all(u8::is_ascii_digit);
+    }
+
     let prefix = format!("REPLACE INTO `{schema}`.heartbeat (server_uuid, name, epoch, sequence, written_at) VALUES (");
     let Some(rest) = statement.strip_prefix(prefix.as_bytes()) else {
         return false;

@@ -700,6 +700,7 @@ mod tests {
             sql_error: String::new(),
             sql_errno: 0,
             worker_table_dropped: false,
+            heartbeat_conflict: false,
         };
         let replica = ServerFacts {
             channel: Some(channel),

@@ -5,9 +5,9 @@
 //! | Directory | Purpose |
 //! | --- | --- |
 //! | [`connection`] | connections with timeouts, errors, common queries and version differences |
-//! | `peer` | reaches, identifies, asks and fences other servers |
 //! | [`sessions`] | blocking sessions, open transactions and connected replicas |
-//! | `replication` | the managed channel and semi-sync |
+//! | `replication` | the managed channel, semi-sync and the heartbeat table |
+//! | `peer` | reaches, identifies, asks and fences other servers |
 //! | [`facts`] | reads a server's state |
 //! | [`admin`] | privileges, the checks before a clone, `init`, `rotate` and `leave` |
 //! | `checksum` | digests of rows, definitions and accounts for `verify` |

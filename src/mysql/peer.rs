@@ -23,6 +23,7 @@ use super::connection::error::{MysqlError, OrEmpty, code};
 use super::connection::outcome::{ControlError, WithOperation};
 use super::connection::queries::{Gtids, Queries};
 use super::connection::{Connection, LazyConnection, STATEMENT_TIMEOUT, Target, identifier, within};
+use super::replication::heartbeat_table::WRITER;
 use mysql_ha_core::model::action::Tries;
 use mysql_ha_core::model::remote::{RemoteServer, RemoteView};
 use mysql_ha_core::model::time::Moment;
@@ -223,7 +224,7 @@ pub(crate) async fn unmanaged_writer(
     }
 
     let sql = format!(
-        "SELECT 1 FROM {}.heartbeat WHERE server_uuid = @@server_uuid \
+        "SELECT 1 FROM {}.heartbeat WHERE {WRITER} = @@server_uuid \
          AND written_at > UTC_TIMESTAMP() - INTERVAL 1 MINUTE",
         identifier(schema)
     );

@@ -24,6 +24,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) async fn roll_forward(restorer: &mut Restorer<'_>, goal: &GtidSet) -> Result<(), RestoreError> {
     let mut tried = Vec::new();
     let mut last_failure = None;
+    let mut resolved_at = None;
     loop {
         let executed = restorer.server.executed().await?;
         let extra = executed.subtract(goal);
@@ -45,8 +46,21 @@ pub(super) async fn roll_forward(restorer: &mut Restorer<'_>, goal: &GtidSet) ->
             return Err(last_failure.unwrap_or_else(|| mismatch("no reachable member has the binary logs".to_owned())));
         };
 
-        tried.push(source.name.clone());
         last_failure = replay_from(restorer, source, goal).await.err();
+
+        // A backup without the heartbeat table is not the source's fault. Each position gets one more attempt.
+        let schema = &restorer.config.heartbeat.schema;
+        let stopped_at = Some(restorer.server.executed().await?);
+        if stopped_at != resolved_at
+            && restorer
+                .server
+                .resolve_heartbeat_conflict(&source.target, schema)
+                .await?
+        {
+            resolved_at = stopped_at;
+        } else {
+            tried.push(source.name.clone());
+        }
         restorer.server.remove_channels().await?;
     }
 }

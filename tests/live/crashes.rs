@@ -39,7 +39,8 @@ fn mysqld_killed_and_back_as_a_replica() {
         bed.cluster.host("db1").execute(&[&nightly, &purge]).await;
         for replica in ["db2", "db3"] {
             wait_for("the record of the disabled event has replicated", LIMIT, async || {
-                let recorded_events = "SELECT name FROM mysql_ha.heartbeat WHERE server_uuid LIKE 'event-%'";
+                let recorded_events =
+                    "SELECT name FROM mysql_ha.heartbeat WHERE server_uuid LIKE 'event-%' AND epoch = 1";
                 match bed
                     .cluster
                     .host(replica)

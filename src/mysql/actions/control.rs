@@ -75,8 +75,6 @@ pub struct Control {
     pub(crate) no_ops: GtidSet,
     /// Counts clones after which mysqld could not restart itself ([`Control::copied`]).
     pub(crate) copied: watch::Sender<u32>,
-    /// Number of markers sent. Markers rotate through rows, because an earlier one may still hold its row lock.
-    pub(super) markers: u32,
     /// The highest session id when writes were last disabled for a switchover.
     pub(crate) last_session_as_primary: Option<u64>,
     /// When the check before a switchover last passed.
@@ -127,7 +125,6 @@ impl Control {
             option_store: OptionStore::default(),
             no_ops: GtidSet::new(),
             copied,
-            markers: 0,
             last_session_as_primary: None,
             prechecked_at: None,
             unblocked_at: None,

@@ -11,7 +11,8 @@
 //! **Manually disabled events stay disabled.** A replica shows every event as replica-side disabled, whatever its
 //! status on the primary (observed on 9.7, documented for 8.0 and 8.4). The primary's agent therefore records disabled
 //! events in the replicated heartbeat table. If such a write is in flight during a crash, it is handled like any
-//! heartbeat (`core::roles::replica::heartbeats`). Rows are cleared and reused, never deleted.
+//! heartbeat (`core::roles::replica::heartbeats`). Each change rewrites all the rows, so it also replaces the records
+//! that a standby has from before its link.
 //!
 //! - The record of a replica-side disabled event is left unchanged. It therefore survives if a new primary updates the
 //!   records, or fails, before it has processed that event.
@@ -25,6 +26,7 @@ use mysql_ha_core::model::message::Message;
 use crate::mysql::connection::dialect::Version;
 use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, UTF8, identifier, literal};
+use crate::mysql::replication::heartbeat_table::{self, COLUMNS};
 use crate::mysql::sessions::unlogged::DISABLE_LOGGING;
 
 /// The backup lock is released after this time, so that many events delay neither DDL nor an eviction for long.
@@ -47,38 +49,22 @@ const NOT_ENABLED: &str = "SELECT EVENT_SCHEMA AS db, EVENT_NAME AS name, \
      STATUS = 'DISABLED' OR ORIGINATOR = @@server_id AS disabled_manually FROM information_schema.EVENTS \
      WHERE STATUS <> 'ENABLED'";
 
-/// A heartbeat table row that records an event's status.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct EventRecord {
-    /// The number in the row's key, as in `event-1`.
-    number: u64,
-    /// The event's qualified name.
-    event: String,
-    /// Whether it is disabled on the primary.
-    is_disabled: bool,
-}
+/// The number of rows that every cluster reserves for disabled events, so that recording one is an update
+/// ([`heartbeat_table`]). More rows are added if they are needed.
+const RESERVED_ROWS: usize = 32;
 
-impl EventRecord {
-    /// Returns the row for a `VALUES` list. The `epoch` column stores whether the event is disabled.
-    fn sql_values(&self) -> String {
-        let number = self.number;
-        format!(
-            "('event-{number}', {}, {}, 0, UTC_TIMESTAMP(6))",
-            literal(&self.event),
-            u8::from(self.is_disabled)
-        )
-    }
+/// The event rows of the heartbeat table. In a row that records a disabled event, `epoch` is 1.
+struct Records {
+    /// The number of rows, whether they are in use or not.
+    rows: usize,
+    /// The qualified names of the events that are disabled on the primary.
+    disabled: BTreeSet<String>,
 }
 
 /// Reads the event records from the heartbeat table. There are none if the table is missing.
-async fn event_records(
-    connection: &mut Connection,
-    schema: &str,
-    limit: Duration,
-) -> Result<Vec<EventRecord>, MysqlError> {
+async fn read_records(connection: &mut Connection, schema: &str, limit: Duration) -> Result<Records, MysqlError> {
     let sql = format!(
-        "SELECT SUBSTRING(server_uuid, 7) AS number, name, epoch AS off FROM {}.heartbeat \
-         WHERE server_uuid LIKE 'event-%'",
+        "SELECT name, epoch AS off FROM {}.heartbeat WHERE server_uuid LIKE 'event-%'",
         identifier(schema)
     );
     let rows = connection
@@ -86,17 +72,11 @@ async fn event_records(
         .await
         .or_empty_if(MysqlError::is_missing_table)?;
 
-    let mut records = Vec::new();
-    for row in rows {
-        if let Some(number) = row.number("number") {
-            records.push(EventRecord {
-                number,
-                event: row.text_or_empty("name"),
-                is_disabled: row.is_on("off"),
-            });
-        }
-    }
-    Ok(records)
+    let in_use = rows.iter().filter(|row| row.is_on("off"));
+    Ok(Records {
+        rows: rows.len(),
+        disabled: in_use.map(|row| row.text_or_empty("name")).collect(),
+    })
 }
 
 fn qualified_name(row: &Row) -> String {
@@ -125,78 +105,59 @@ pub async fn record_disabled(conn: &mut LazyConnection, schema: &str, limit: Dur
         }
     }
 
-    let records = event_records(connection, schema, limit).await?;
-    let changed = changes(&disabled, &replica_disabled, &records);
-    if !changed.is_empty() {
-        write_records(connection, schema, &changed, limit).await?;
+    let recorded = read_records(connection, schema, limit).await?;
+    if let Some(next) = updated(&recorded, &disabled, &replica_disabled) {
+        write_records(connection, schema, &recorded, &next, limit)
+            .await
+            .or_empty_if(MysqlError::is_missing_table)?;
     }
     Ok(!replica_disabled.is_empty())
 }
 
-/// Writes the records to the heartbeat table in one statement, and logs each.
+/// Returns the records to write, or `None` if they are up to date. `disabled` holds only the events that were disabled
+/// manually.
+fn updated(recorded: &Records, disabled: &BTreeSet<String>, replica_disabled: &BTreeSet<String>) -> Option<Records> {
+    let not_processed_yet = &recorded.disabled & replica_disabled;
+    let disabled = disabled | &not_processed_yet;
+    let rows = recorded.rows.max(disabled.len()).max(RESERVED_ROWS);
+
+    if rows == recorded.rows && disabled == recorded.disabled {
+        return None;
+    }
+    Some(Records { rows, disabled })
+}
+
+/// Writes all rows of `next` in one statement, and logs how they differ from those `recorded` so far.
 async fn write_records(
     connection: &mut Connection,
     schema: &str,
-    records: &[EventRecord],
+    recorded: &Records,
+    next: &Records,
     limit: Duration,
 ) -> Result<(), MysqlError> {
-    let values: Vec<String> = records.iter().map(EventRecord::sql_values).collect();
+    let mut events = next.disabled.iter();
+    let mut values = Vec::new();
+    for number in 1..=next.rows {
+        let name_and_epoch = match events.next() {
+            Some(event) => format!("{}, 1", literal(event)),
+            None => "'', 0".to_owned(),
+        };
+        values.push(format!("('event-{number}', {name_and_epoch}, 0, UTC_TIMESTAMP(6))"));
+    }
+
     // Omit INTO, because probes identify the heartbeat by `REPLACE INTO`.
     let sql = format!(
-        "REPLACE {}.heartbeat (server_uuid, name, epoch, sequence, written_at) VALUES {}",
+        "REPLACE {}.heartbeat {COLUMNS} VALUES {}",
         identifier(schema),
         values.join(", ")
     );
     connection.run(&sql, limit).await?;
 
-    for EventRecord { event, is_disabled, .. } in records {
-        tracing::info!(event = "event_noted", scheduled = %event.escape_debug(), off = is_disabled,
+    for event in recorded.disabled.symmetric_difference(&next.disabled) {
+        tracing::info!(event = "event_noted", scheduled = %event.escape_debug(), off = next.disabled.contains(event),
             "recorded the event's status for the next primary");
     }
     Ok(())
-}
-
-/// Returns the rows to write. `disabled` holds only the events that were disabled manually.
-fn changes(
-    disabled: &BTreeSet<String>,
-    replica_disabled: &BTreeSet<String>,
-    records: &[EventRecord],
-) -> Vec<EventRecord> {
-    let mut changed = Vec::new();
-    let mut used_numbers = BTreeSet::new();
-
-    // Clear the records of events that have been enabled or dropped.
-    for record in records.iter().filter(|record| record.is_disabled) {
-        used_numbers.insert(record.number);
-        let is_still_disabled = disabled.contains(&record.event) || replica_disabled.contains(&record.event);
-        if !is_still_disabled {
-            changed.push(EventRecord {
-                is_disabled: false,
-                ..record.clone()
-            });
-        }
-    }
-
-    // Give each newly disabled event the lowest free row.
-    let recorded = disabled_in(records);
-    let free_numbers = (1..).filter(|number| !used_numbers.contains(number));
-    for (event, number) in disabled.difference(&recorded).zip(free_numbers) {
-        changed.push(EventRecord {
-            number,
-            event: event.clone(),
-            is_disabled: true,
-        });
-    }
-    changed
-}
-
-/// Returns the names of the events that are recorded as disabled.
-fn disabled_in(records: &[EventRecord]) -> BTreeSet<String> {
-    records
-        .iter()
-        .filter(|record| record.is_disabled)
-        .map(|record| record.event.clone())
-        .collect()
 }
 
 /// Enables all events except those disabled on the old primary, and logs any that need manual action. Uses a separate
@@ -218,7 +179,7 @@ pub async fn enable(target: Target, schema: String) -> bool {
 async fn take_over_all(target: Target, schema: &str) -> Result<(), MysqlError> {
     let mut conn = LazyConnection::new(target);
     let connection = super::heartbeats::open(&mut conn, STATEMENT_TIMEOUT, STATEMENT_TIMEOUT).await?;
-    let disabled = disabled_in(&event_records(connection, schema, STATEMENT_TIMEOUT).await?);
+    let disabled = read_records(connection, schema, STATEMENT_TIMEOUT).await?.disabled;
 
     let mut tried = BTreeSet::new();
     while !untried(connection, &tried).await?.is_empty() {
@@ -299,11 +260,13 @@ pub(crate) async fn disown(admin: &mut Connection, server_id: &str, version: Ver
 /// Commits a marker to prove that commits complete. A commit that waited under the backup lock would keep us from
 /// unlocking the account of the replica that it waits for.
 async fn await_acknowledgement(connection: &mut Connection, schema: &str) -> Result<(), MysqlError> {
-    let marker = super::heartbeats::marker(schema, "events", 0);
-    connection
-        .run(&marker, STATEMENT_TIMEOUT)
+    match connection
+        .run(&heartbeat_table::marker(schema), STATEMENT_TIMEOUT)
         .await
-        .or_empty_if(MysqlError::is_missing_table)
+    {
+        Err(error) if error.is_missing_table() => connection.run("ROLLBACK", STATEMENT_TIMEOUT).await,
+        result => result,
+    }
 }
 
 /// Lists the inherited events whose names are not in `tried`.
@@ -426,36 +389,43 @@ mod tests {
         names.map(str::to_owned).into()
     }
 
-    fn record(number: u64, event: &str, is_disabled: bool) -> EventRecord {
-        EventRecord {
-            number,
-            event: event.to_owned(),
-            is_disabled,
+    fn records<const N: usize>(names: [&str; N]) -> Records {
+        Records {
+            rows: RESERVED_ROWS,
+            disabled: events(names),
         }
     }
 
     #[test]
-    fn only_changed_events_are_recorded() {
+    fn records_are_written_only_after_a_change() {
         let none = events([]);
-        assert_eq!(
-            changes(&events(["a", "b"]), &none, &[]),
-            [record(1, "a", true), record(2, "b", true)]
-        );
-        let records = [record(1, "a", true), record(2, "b", true)];
-        assert_eq!(changes(&events(["a", "b"]), &none, &records), []);
-        assert_eq!(changes(&events(["b"]), &none, &records), [record(1, "a", false)]);
-        let records = [record(1, "a", false), record(2, "b", true)];
-        assert_eq!(
-            changes(&events(["b", "c"]), &none, &records),
-            [record(1, "c", true)],
-            "a cleared row is reused"
-        );
+        let recorded = records(["a", "b"]);
+        assert!(updated(&recorded, &events(["a", "b"]), &none).is_none());
+
+        let next = updated(&recorded, &events(["b", "c"]), &none).unwrap();
+        assert_eq!(next.disabled, events(["b", "c"]));
+        assert_eq!(next.rows, RESERVED_ROWS);
+    }
+
+    #[test]
+    fn rows_are_reserved_at_once_and_never_removed() {
+        let none = events([]);
+        let new_table = Records {
+            rows: 0,
+            disabled: events([]),
+        };
+        assert_eq!(updated(&new_table, &none, &none).unwrap().rows, RESERVED_ROWS);
+
+        let many = (0..100).map(|number| number.to_string()).collect();
+        let grown = updated(&records([]), &many, &none).unwrap();
+        assert_eq!(grown.rows, 100);
+        assert_eq!(updated(&grown, &none, &none).unwrap().rows, 100);
     }
 
     /// The new primary has processed neither event yet. On the old one, `a` was disabled and `b` enabled.
     #[test]
     fn events_disabled_by_replication_keep_their_record() {
-        assert_eq!(changes(&events([]), &events(["a", "b"]), &[record(1, "a", true)]), []);
+        assert!(updated(&records(["a"]), &events([]), &events(["a", "b"])).is_none());
     }
 
     #[test]

@@ -35,6 +35,7 @@ use mysql_ha_core::model::message::Message;
 use super::connection::outcome::{ActionResult, ControlError, WithOperation};
 use super::connection::{LazyConnection, STATEMENT_TIMEOUT, identifier};
 use super::peer;
+use super::replication::heartbeat_table;
 use super::replication::semisync::{self, restarts_read_only};
 use super::sessions::{drain, dump_threads, lock_waits};
 use change_source::Route;
@@ -253,8 +254,7 @@ impl Control {
         Ok(self.row(SQL, "reading persisted variables").await?.is_on("persisted"))
     }
 
-    /// Creates the probe tables. `heartbeat` has one replicated row per server. `local` has one row that is written
-    /// without logging, to distinguish a hung storage engine from a missing acknowledgement.
+    /// Creates the probe tables, unless they exist.
     async fn create_heartbeat_table(&mut self) -> Result<ActionResult, ControlError> {
         let schema = identifier(&self.settings.schema);
 
@@ -266,22 +266,7 @@ impl Control {
             Err(error) => return Err(error).doing("checking for the heartbeat table"),
         }
 
-        let statements = [
-            format!("CREATE DATABASE IF NOT EXISTS {schema}"),
-            format!(
-                "CREATE TABLE IF NOT EXISTS {schema}.heartbeat \
-                 (server_uuid CHAR(36) CHARACTER SET ascii NOT NULL PRIMARY KEY, \
-                 name VARCHAR(255) CHARACTER SET utf8mb4 NOT NULL, epoch BIGINT UNSIGNED NOT NULL, \
-                 sequence BIGINT UNSIGNED NOT NULL, \
-                 written_at TIMESTAMP(6) NOT NULL COMMENT 'UTC clock of the server') \
-                 ENGINE=InnoDB"
-            ),
-            format!(
-                "CREATE TABLE IF NOT EXISTS {schema}.local (id TINYINT NOT NULL PRIMARY KEY, \
-                 written_at TIMESTAMP(6) NOT NULL) ENGINE=InnoDB COMMENT 'written unlogged by every server for itself'"
-            ),
-        ];
-        for sql in statements {
+        for sql in heartbeat_table::create_statements(&self.settings.schema) {
             self.run(&sql, "creating the heartbeat table").await?;
         }
         Ok(ActionResult::Done)
@@ -289,12 +274,9 @@ impl Control {
 
     /// Commits a marker in the background, because it may block on semi-sync like any other commit.
     async fn commit_marker(&mut self) -> Result<ActionResult, ControlError> {
-        const ROWS: u32 = 64;
         const COMMIT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
-        self.markers = self.markers.wrapping_add(1);
-        let sql = heartbeats::marker(&self.settings.schema, self.markers % ROWS, self.markers);
-
+        let sql = heartbeat_table::marker(&self.settings.schema);
         let mut conn = LazyConnection::without_lock_timeout(self.conn.target().clone());
         heartbeats::open(&mut conn, STATEMENT_TIMEOUT, STATEMENT_TIMEOUT)
             .await

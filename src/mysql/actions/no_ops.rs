@@ -14,6 +14,7 @@ use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperatio
 use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal, within};
 use crate::mysql::peer;
+use crate::mysql::replication::heartbeat_table;
 use mysql_ha_core::eligibility::no_ops::Scan;
 use mysql_ha_core::model::gtid::GtidSet;
 
@@ -367,7 +368,7 @@ async fn commit_with_markers(
     markers: &mut Connection,
     schema: &str,
 ) -> Result<(), MysqlError> {
-    let marker = super::heartbeats::marker(schema, "no-op", 0);
+    let marker = heartbeat_table::marker(schema);
     let mut commit = std::pin::pin!(primary.run("COMMIT", STATEMENT_TIMEOUT));
     loop {
         match tokio::time::timeout(MARKER_DELAY, &mut commit).await {

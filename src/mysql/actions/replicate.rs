@@ -13,7 +13,7 @@ pub(crate) use super::change_source::new_channel_statement;
 use super::change_source::{Account, POLL, Route, ensure_source};
 use super::compare::{connect_to_compare, connect_to_other_site, errant_gtids, gtids_to_compare};
 use super::control::{Control, applier_error};
-use super::{disable_writes, relay_log};
+use super::{disable_writes, heartbeats, relay_log};
 use crate::mysql::connection::STATEMENT_TIMEOUT;
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
 use crate::mysql::connection::queries::Queries;
@@ -61,11 +61,16 @@ pub(super) async fn replicate(
         }
     }
 
-    let missing = relay_log::reset_if_damaged(control, address, server_uuid).await?;
-    if !missing.is_empty() {
-        // These may have been acknowledged. The agent must observe the loss before the server receives again, so that
-        // its vote does not count until it has caught up (`model::high_water_mark`).
-        return Ok(ActionResult::NotYet { missing });
+    let has_applier_error = control.channel().await?.is_some_and(|channel| channel.sql_errno != 0);
+    if has_applier_error {
+        heartbeats::resolve_conflict(control, address, server_uuid).await?;
+
+        let missing = relay_log::reset_if_damaged(control, address, server_uuid).await?;
+        if !missing.is_empty() {
+            // These may have been acknowledged. The agent must observe the loss before the server receives again, so
+            // that its vote does not count until it has caught up (`model::high_water_mark`).
+            return Ok(ActionResult::NotYet { missing });
+        }
     }
 
     // The comparison reached only the primary. Do not leave the current source for one behind a firewall, or for a

@@ -9,6 +9,7 @@ use crate::mysql::connection::dialect::SemiSync;
 use crate::mysql::connection::outcome::{ControlError, WithOperation};
 use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, identifier, literal};
+use crate::mysql::replication::heartbeat_table::WRITER;
 use crate::mysql::replication::semisync;
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::message::Message;
@@ -113,17 +114,18 @@ pub(crate) async fn await_acknowledged_gtids(
     limit: Duration,
 ) -> Result<Option<GtidSet>, ControlError> {
     let schema = identifier(schema);
-    let sql = format!("SELECT MAX(sequence) AS sequence FROM {schema}.heartbeat WHERE server_uuid = @@server_uuid");
+    let sql =
+        format!("SELECT sequence FROM {schema}.heartbeat WHERE {WRITER} = @@server_uuid ORDER BY written_at DESC");
     let deadline = Instant::now() + limit;
 
     let mut baseline = None;
     loop {
-        let row = primary
-            .row(&sql, STATEMENT_TIMEOUT)
+        let rows = primary
+            .rows(&sql, STATEMENT_TIMEOUT)
             .await
             .doing("reading the primary's heartbeat")?;
 
-        if let Some(sequence) = row.number("sequence") {
+        if let Some(sequence) = rows.first().and_then(|row| row.number("sequence")) {
             // An agent restart resets the sequence, so count from the lowest one seen.
             let lowest = baseline.unwrap_or(sequence).min(sequence);
             baseline = Some(lowest);

@@ -21,6 +21,7 @@ use super::connection::error::{MysqlError, code};
 use super::connection::queries::owned;
 use super::connection::{Connection, LazyConnection, Row, identifier, literal, within};
 use super::replication::channel::{Channels, classify};
+use super::replication::heartbeat_table::WRITER;
 use super::replication::semisync::{INFINITE_TIMEOUT, restarts_read_only};
 use super::sessions::dump_threads;
 use filters::{global_filters, log_filters};
@@ -152,7 +153,9 @@ impl Reader {
 
         let Channels { managed, extra } = classify(connection, status, &self.schema, limit).await?;
         let mut channel = match &managed {
-            Some(row) => Some(diagnosed_channel(connection, row, globals.is_on("read_only"), limit).await?),
+            Some(row) => {
+                Some(diagnosed_channel(connection, row, &self.schema, globals.is_on("read_only"), limit).await?)
+            }
             None => None,
         };
 
@@ -433,7 +436,7 @@ async fn uptime_of_unknown_process(
 /// The state of an existing heartbeat table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct HeartbeatTable {
-    /// Age of the newest row. `None` if the table is empty or locked.
+    /// Age of the newest heartbeat. `None` if there is none, or the table is locked.
     age: Option<Duration>,
 }
 
@@ -461,7 +464,7 @@ async fn read_heartbeat(
     let sql = format!(
         "SELECT /*+ MAX_EXECUTION_TIME({wait}) */ \
          GREATEST(TIMESTAMPDIFF(MICROSECOND, written_at, UTC_TIMESTAMP(6)), 0) AS age FROM {}.heartbeat \
-         ORDER BY (server_uuid = {} OR written_at < UTC_TIMESTAMP(6) + INTERVAL 1 SECOND \
+         WHERE sequence > 0 ORDER BY ({WRITER} = {} OR written_at < UTC_TIMESTAMP(6) + INTERVAL 1 SECOND \
          OR epoch = (SELECT MAX(epoch) FROM {0}.heartbeat)) DESC, written_at DESC LIMIT 1",
         identifier(schema),
         literal(writer)

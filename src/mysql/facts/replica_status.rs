@@ -8,6 +8,7 @@ use super::filters::{FILTERS, filters_in};
 use crate::mysql::connection::error::{MysqlError, OrEmpty, code};
 use crate::mysql::connection::{Connection, Location, Row, literal};
 use crate::mysql::replication::channel;
+use crate::mysql::replication::heartbeat_table::Conflict;
 use crate::mysql::sessions::lock_waits;
 
 /// ER_REPLICA_RELAY_LOG_READ_FAILURE and ER_REPLICA_AM_INIT_REPOSITORY, as client and as error log codes, and
@@ -41,11 +42,12 @@ pub(super) async fn read(connection: &mut Connection, limit: Duration) -> Result
 pub(super) async fn diagnosed_channel(
     connection: &mut Connection,
     status: &Row,
+    schema: &str,
     is_read_only: bool,
     limit: Duration,
 ) -> Result<Channel, MysqlError> {
     let mut channel = channel(status, connection.at())?;
-    use_worker_error(connection, &mut channel, &channel::name(status), limit).await?;
+    use_worker_error(connection, &mut channel, &channel::name(status), schema, limit).await?;
 
     // On a writable server this is a new primary's leftover channel, which does not matter.
     let stopped_without_error = !channel.sql_running && channel.sql_error.is_empty();
@@ -61,6 +63,7 @@ async fn use_worker_error(
     connection: &mut Connection,
     channel: &mut Channel,
     name: &str,
+    schema: &str,
     limit: Duration,
 ) -> Result<(), MysqlError> {
     // ER_REPLICA_WORKER_STOPPED_PREVIOUS_THD_ERROR. The coordinator may report it instead of the cause.
@@ -89,6 +92,7 @@ async fn use_worker_error(
     channel.sql_errno = worker.number_as("code").unwrap_or(0);
     channel.sql_error = applier_error(channel.sql_errno, &message);
     channel.worker_table_dropped = is_worker_table_dropped(channel.sql_errno, &message);
+    channel.heartbeat_conflict = Conflict::parse(&message, schema).is_some();
     Ok(())
 }
 
@@ -160,6 +164,7 @@ pub(crate) fn channel(row: &Row, at: &str) -> Result<Channel, MysqlError> {
         sql_error: applier_error(sql_errno, &sql_message),
         sql_errno,
         worker_table_dropped: is_worker_table_dropped(sql_errno, &sql_message),
+        heartbeat_conflict: false,
     })
 }
 

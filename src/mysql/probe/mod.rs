@@ -27,6 +27,7 @@ use super::connection::error::MysqlError;
 use super::connection::job::Job;
 use super::connection::{LazyConnection, Target, identifier, literal, within};
 use super::facts::{self, Reading};
+use super::replication::heartbeat_table::COLUMNS;
 use super::sessions::blockers::{self, Session};
 use super::sessions::dump_threads;
 use crate::mysql::sessions::unlogged::DISABLE_LOGGING;
@@ -517,10 +518,9 @@ impl Prober {
 
         self.sequence += 1;
         let sql = format!(
-            "{} (server_uuid, name, epoch, sequence, written_at) VALUES ({}, {}, {}, {}, UTC_TIMESTAMP(6))",
+            "{} {COLUMNS} VALUES ('primary', {}, {}, {}, UTC_TIMESTAMP(6))",
             self.replace_into("heartbeat"),
-            literal(&facts.server_uuid),
-            literal(&beat.name),
+            literal(&format!("{} {}", beat.name, facts.server_uuid)),
             beat.epoch,
             self.sequence
         );

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::heartbeat_table::WRITER;
 use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{Row, identifier};
@@ -66,9 +67,9 @@ async fn find_managed(
         return Ok(default_channel);
     }
 
-    // Every current or former primary has a row in the heartbeat table.
+    // The heartbeat names the last primary.
     let sql = format!(
-        "SELECT /*+ MAX_EXECUTION_TIME({}) */ server_uuid, server_uuid = @@server_uuid AS own FROM {}.heartbeat",
+        "SELECT /*+ MAX_EXECUTION_TIME({}) */ {WRITER} AS writer, {WRITER} = @@server_uuid AS own FROM {}.heartbeat",
         (limit / 4).as_millis().max(1),
         identifier(schema)
     );
@@ -80,10 +81,7 @@ async fn find_managed(
 
     for (index, row) in status.iter().enumerate() {
         let source_uuid = row.text("Source_UUID");
-        if primaries
-            .iter()
-            .any(|primary| primary.text("server_uuid") == source_uuid)
-        {
+        if primaries.iter().any(|primary| primary.text("writer") == source_uuid) {
             return Ok(Some(index));
         }
     }

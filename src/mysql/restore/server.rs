@@ -18,6 +18,7 @@ use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, identifier, literal};
 use crate::mysql::facts;
 use crate::mysql::replication::channel_options::ChannelOptions;
+use crate::mysql::replication::heartbeat_table::{self, Conflict};
 use crate::mysql::replication::{channel, semisync};
 use crate::mysql::sessions::unlogged::DISABLE_LOGGING;
 use crate::store;
@@ -220,6 +221,22 @@ impl Server {
         }
 
         self.run(&format!("DROP TABLESPACE {}", identifier(name))).await
+    }
+
+    /// Resolves a conflict in the heartbeat table of `schema`. Returns whether one has stopped the applier.
+    pub(crate) async fn resolve_heartbeat_conflict(
+        &mut self,
+        source: &Target,
+        schema: &str,
+    ) -> Result<bool, MysqlError> {
+        let Some(conflict) = Conflict::read(&mut self.conn, schema).await? else {
+            return Ok(false);
+        };
+
+        let local = Connection::open(self.admin(), STATEMENT_TIMEOUT).await?;
+        let source = Connection::open(source, STATEMENT_TIMEOUT).await?;
+        heartbeat_table::resolve(&conflict, local, source, schema).await?;
+        Ok(true)
     }
 
     /// See [`objects::list`].

@@ -441,7 +441,7 @@ async fn encrypted_binlog_is_saved_and_classified() {
 
 /// The agent's heartbeat statement.
 const HEARTBEAT: &str = "REPLACE INTO mysql_ha.heartbeat (server_uuid, name, epoch, sequence, written_at) \
-                         VALUES (@@server_uuid, 'db1', 7, 1, UTC_TIMESTAMP(6))";
+                         VALUES ('primary', 'db1', 7, 1, UTC_TIMESTAMP(6))";
 
 impl Bed {
     /// Creates the heartbeat table with one shared row. Commits do not block until [`Bed::begin`].
@@ -451,8 +451,9 @@ impl Bed {
             .root_runs(&["SET GLOBAL rpl_semi_sync_source_enabled=OFF"])
             .await;
         act(&bed.server, MysqlAction::CreateHeartbeatTable).await.unwrap();
-        let marker = "INSERT INTO mysql_ha.heartbeat VALUES ('marker-1', 'marker', 0, 1, UTC_TIMESTAMP(6))";
-        bed.server.root_runs(&["DELETE FROM mysql_ha.heartbeat", marker]).await;
+        bed.server
+            .root_runs(&["DELETE FROM mysql_ha.heartbeat", HEARTBEAT])
+            .await;
         bed
     }
 
@@ -475,7 +476,6 @@ impl Bed {
     }
 }
 
-/// A server's first heartbeat inserts its row. Every replica needs that row for later updates to apply.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn in_flight_heartbeat_is_reconciled_and_the_server_replicates() {

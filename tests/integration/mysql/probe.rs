@@ -120,7 +120,7 @@ async fn watermark_precedes_the_heartbeat_that_proves_it() {
     let row = server.row("SELECT name, epoch, sequence FROM mysql_ha.heartbeat").await;
     assert_eq!(
         (row.text_or_empty("name"), row.number("epoch"), row.number("sequence")),
-        ("db1".into(), Some(7), Some(1))
+        (format!("db1 {}", server.uuid().await), Some(7), Some(1))
     );
     let second = tried(&mut prober, LONG).await;
     assert!(second.facts.unwrap().0.heartbeat_age.is_some());

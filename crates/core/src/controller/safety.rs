@@ -8,6 +8,7 @@ use crate::fencing::{containment, replaced};
 use crate::findings;
 use crate::lease::MASTER_VERSION;
 use crate::local_state::LocalState;
+use crate::model::action::MysqlKind;
 use crate::model::action::{Action, Op, Path, Purpose, Record};
 use crate::model::duration::lasting;
 use crate::model::message::Message;
@@ -160,6 +161,7 @@ pub(super) fn writable_without_lease(
     // Our own actions disable `super_read_only` but keep `read_only`.
     let cleared_by_own_action = clone::may_clear_super_read_only(ctx, local.cloning.as_ref())
         || plugins::is_loading(ctx, local.loading.as_ref())
+        || is_resolving_heartbeat_conflict(ctx)
         || ctx.is_restoring();
     if cleared_by_own_action && facts.read_only {
         return None;
@@ -175,6 +177,12 @@ pub(super) fn writable_without_lease(
     }
 
     Some(fence_writable_server(ctx))
+}
+
+/// Returns whether the running action may be changing the heartbeat table, before it restarts the applier.
+fn is_resolving_heartbeat_conflict(ctx: &Context<'_>) -> bool {
+    let has_conflict = ctx.channel().is_some_and(|channel| channel.heartbeat_conflict);
+    has_conflict && ctx.actions().running.is_some_and(MysqlKind::restarts_replication)
 }
 
 /// Fences a server that must not be writable, giving the most specific reason that applies.

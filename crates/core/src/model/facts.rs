@@ -183,6 +183,8 @@ pub struct Channel {
     pub sql_errno: u32,
     /// The applier has failed because it dropped the table that records its position.
     pub worker_table_dropped: bool,
+    /// The applier has failed on the heartbeat table. The agent resolves that when it restarts replication.
+    pub heartbeat_conflict: bool,
 }
 
 impl Channel {
@@ -297,7 +299,10 @@ const DATA_CONFLICT_ERRORS: [u32; 2] = [1032, 1062];
 /// Returns true if the applier stopped on a data conflict, which only an operator can resolve.
 #[must_use]
 pub(crate) fn has_data_conflict(channel: &Channel) -> bool {
-    !channel.sql_running && (DATA_CONFLICT_ERRORS.contains(&channel.sql_errno) || channel.worker_table_dropped)
+    if channel.sql_running || channel.heartbeat_conflict {
+        return false;
+    }
+    DATA_CONFLICT_ERRORS.contains(&channel.sql_errno) || channel.worker_table_dropped
 }
 
 /// A connection that reads the binary log.

@@ -586,6 +586,7 @@ impl Mysqld {
                 sql_error: String::new(),
                 sql_errno: 0,
                 worker_table_dropped: false,
+                heartbeat_conflict: false,
             }),
             channels: vec![],
             no_binary_log: false,

@@ -1,8 +1,8 @@
 //! Copies errant heartbeats to the primary, so that this server can rejoin automatically.
 //!
 //! This is common after a network failure. A heartbeat waits for an acknowledgement, the fence has to kill mysqld, and
-//! crash recovery commits the heartbeat. It contains no client data, so our agent commits it on the new primary under
-//! the same GTID, and it replicates from there. The hazards and their rules:
+//! crash recovery commits the heartbeat. It contains no client data, so our agent commits a marker on the new primary
+//! under the same GTID, and it replicates from there. The hazards and their rules:
 //!
 //! - The set may include a client transaction. Nothing is copied unless every transaction is found in the binlog and
 //!   changes only the heartbeat table (the agent's `binlog` module).
@@ -11,8 +11,6 @@
 //!   replication starts.
 //! - The primary may change. It then either refuses the write as read-only, or has committed it and copies it in turn
 //!   when it rejoins. The next primary skips GTIDs that it already has.
-//! - A server's first heartbeat inserts its row. Without that row, the next update would stop every replica (error
-//!   1032). We therefore copy the current rows rather than an empty transaction.
 //! - A GTID with the current primary's UUID means that the primary lost data and could reuse the GTID at any time. This
 //!   is left to an operator.
 //! - If `prestart` rewinds a heartbeat that is being copied, it replicates back from the primary.

@@ -4,8 +4,10 @@
 //! back off ([`retry::REPAIR`]) and are recorded as incidents. If they all fail, `status` reports that with a
 //! hint, and retries become infrequent.
 //!
-//! **Not repaired.** Errors 1032 and 1062 mean that the data differs. Transactions are never skipped, so a restart
-//! would fail again. The same goes for purged binlogs. During a `pause`, stopped threads stay stopped. Otherwise a
+//! **Not repaired.** Outside the heartbeat table, errors 1032 and 1062 mean that the data differs. Transactions are
+//! never skipped, so a restart would fail again. The same goes for purged binlogs.
+//!
+//! **Delayed.** During a `pause`, stopped threads stay stopped. Otherwise a
 //! cleanly stopped applier is left alone for [`retry::REPAIR_CLEAN_STOP`], for an inspection or a backup's last step.
 //! That delay does not apply if an agent died while turning an old primary into a replica.
 //!

@@ -1,0 +1,194 @@
+//! The heartbeat table, and how its writes replicate to a server whose data came without it.
+//!
+//! In row format, an update stops a replica that lacks the row, and an insert stops one that has it. Every cluster's
+//! table therefore has the same keys, whatever its servers and its history:
+//!
+//! | Key (`server_uuid`) | Row |
+//! | --- | --- |
+//! | `primary` | The last heartbeat. `name` has the primary's name and UUID. |
+//! | `event-1` and up | The disabled scheduled events (`actions::events`). |
+//!
+//! A [`marker`] leaves no row behind. Agents of 0.3.0 key their heartbeats by UUID, and those rows are still read.
+//!
+//! A server can still lack the whole table, or be at a position before the rows were inserted. Only its applier can
+//! tell which rows the next transaction expects, so [`resolve`] acts on the applier's error.
+
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::queries::Queries;
+use crate::mysql::connection::{Connection, Row, STATEMENT_TIMEOUT, identifier, literal};
+use crate::mysql::sessions::unlogged::DISABLE_LOGGING;
+use crate::os::clock;
+
+/// The columns, in the order of every `VALUES` list.
+pub(crate) const COLUMNS: &str = "(server_uuid, name, epoch, sequence, written_at)";
+
+/// An SQL expression for the UUID of the server that wrote a heartbeat row.
+pub(crate) const WRITER: &str = "IF(server_uuid = 'primary', CONVERT(RIGHT(name, 36) USING ascii), server_uuid)";
+
+/// Returns the statements that create the probe tables. `local` has one row that is written without logging, to
+/// distinguish a hung storage engine from a missing acknowledgement.
+pub(crate) fn create_statements(schema: &str) -> [String; 3] {
+    let schema = identifier(schema);
+    [
+        format!("CREATE DATABASE IF NOT EXISTS {schema}"),
+        format!(
+            "CREATE TABLE IF NOT EXISTS {schema}.heartbeat \
+             (server_uuid CHAR(36) CHARACTER SET ascii NOT NULL PRIMARY KEY, \
+             name VARCHAR(255) CHARACTER SET utf8mb4 NOT NULL, epoch BIGINT UNSIGNED NOT NULL, \
+             sequence BIGINT UNSIGNED NOT NULL, \
+             written_at TIMESTAMP(6) NOT NULL COMMENT 'UTC clock of the server') \
+             ENGINE=InnoDB"
+        ),
+        format!(
+            "CREATE TABLE IF NOT EXISTS {schema}.local (id TINYINT NOT NULL PRIMARY KEY, \
+             written_at TIMESTAMP(6) NOT NULL) ENGINE=InnoDB COMMENT 'written unlogged by every server for itself'"
+        ),
+    ]
+}
+
+/// Returns a transaction that is logged, and changes nothing. Unlike an empty transaction, a read-only server rejects
+/// it. Each marker has a key of its own, because an earlier one may still hold its row lock.
+///
+/// After an error, the session is still in the transaction.
+pub(crate) fn marker(schema: &str) -> String {
+    let schema = identifier(schema);
+    let key = format!("'marker-{}'", clock::now().0);
+    format!(
+        "BEGIN; REPLACE INTO {schema}.heartbeat {COLUMNS} VALUES ({key}, 'marker', 0, 0, UTC_TIMESTAMP(6)); \
+         DELETE FROM {schema}.heartbeat WHERE server_uuid = {key}; COMMIT"
+    )
+}
+
+/// Why the applier cannot apply a write to the heartbeat table.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Conflict {
+    /// The server lacks the table, or the row to update.
+    Missing,
+    /// The server already has the row to insert.
+    Duplicate { key: String },
+}
+
+impl Conflict {
+    /// Returns the conflict that an applier's error `message` describes. `None` for any other error.
+    pub(crate) fn parse(message: &str, schema: &str) -> Option<Self> {
+        // With `lower_case_table_names`, MySQL prints the schema in lower case.
+        let message = message.to_lowercase();
+        let schema = schema.to_lowercase();
+        let on_table = format!("event on table {schema}.heartbeat; ");
+
+        if let Some((_, rest)) = message.split_once(&format!("{on_table}duplicate entry '")) {
+            let (key, _) = rest.split_once('\'')?;
+            return Some(Self::Duplicate { key: key.to_owned() });
+        }
+
+        let signs = [
+            format!("{on_table}can't find record"),
+            format!("table '{schema}.heartbeat' doesn't exist"),
+            format!("unknown database '{schema}'"),
+        ];
+        signs.iter().any(|sign| message.contains(sign)).then_some(Self::Missing)
+    }
+
+    /// Returns the conflict that has stopped an applier of this server, if any.
+    pub(crate) async fn read(connection: &mut impl Queries, schema: &str) -> Result<Option<Self>, MysqlError> {
+        const SQL: &str = "SELECT LAST_ERROR_MESSAGE FROM performance_schema.replication_applier_status_by_worker";
+
+        let messages = connection.first_column(SQL, STATEMENT_TIMEOUT).await?;
+        Ok(messages.iter().find_map(|message| Self::parse(message, schema)))
+    }
+}
+
+/// Changes the heartbeat table of the read-only server `local`, without logging, so that its applier can continue.
+/// `source` is a server that has the failed transaction. `read_only` stays on throughout.
+pub(crate) async fn resolve(
+    conflict: &Conflict,
+    mut local: Connection,
+    mut source: Connection,
+    schema: &str,
+) -> Result<(), MysqlError> {
+    let statements = match conflict {
+        Conflict::Missing => copy_statements(&mut source, schema).await?,
+        Conflict::Duplicate { key } => vec![delete_statement(schema, key)],
+    };
+
+    local.run(DISABLE_LOGGING, STATEMENT_TIMEOUT).await?;
+    let change = format!("SET GLOBAL super_read_only=OFF; {}", statements.join("; "));
+    let changed = local.run(&change, STATEMENT_TIMEOUT).await;
+
+    // Restore `super_read_only` even after a failure.
+    let restored = local.run("SET GLOBAL super_read_only=ON", STATEMENT_TIMEOUT).await;
+    changed.and(restored)
+}
+
+/// Returns the statements that create the table, and add the rows of `source` that it lacks.
+async fn copy_statements(source: &mut Connection, schema: &str) -> Result<Vec<String>, MysqlError> {
+    let table = format!("{}.heartbeat", identifier(schema));
+    let sql = format!("SELECT server_uuid, name, epoch FROM {table}");
+    let rows = source.rows(&sql, STATEMENT_TIMEOUT).await?;
+
+    let mut statements = Vec::from(create_statements(schema));
+    if !rows.is_empty() {
+        let values = Vec::from_iter(rows.iter().map(copied_values)).join(", ");
+        statements.push(format!("INSERT IGNORE INTO {table} {COLUMNS} VALUES {values}"));
+    }
+    Ok(statements)
+}
+
+/// Formats a row of the source for a `VALUES` list. Its sequence is 0, so that it does not count as a heartbeat: this
+/// server may be far behind.
+fn copied_values(row: &Row) -> String {
+    let key = literal(&row.text_or_empty("server_uuid"));
+    let name = literal(&row.text_or_empty("name"));
+    let epoch = row.number("epoch").unwrap_or(0);
+    format!("({key}, {name}, {epoch}, 0, UTC_TIMESTAMP(6))")
+}
+
+/// Returns the statement that deletes the row `key`, and the rows that are inserted together with it.
+fn delete_statement(schema: &str, key: &str) -> String {
+    let event_number = key.strip_prefix("event-").and_then(|number| number.parse::<u64>().ok());
+    let condition = match event_number {
+        Some(first) => format!("IF(server_uuid LIKE 'event-%', SUBSTRING(server_uuid, 7), 0) >= {first}"),
+        None => format!("server_uuid = {}", literal(key)),
+    };
+    format!("DELETE FROM {}.heartbeat WHERE {condition}", identifier(schema))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_errors_on_the_heartbeat_table_are_conflicts() {
+        let duplicate = Conflict::Duplicate { key: "primary".into() };
+        let cases = [
+            (
+                "Update_rows event on table ha.heartbeat; Can't find record in 'heartbeat'",
+                Some(Conflict::Missing),
+            ),
+            (
+                "Error executing row event: 'Unknown database 'ha''",
+                Some(Conflict::Missing),
+            ),
+            (
+                "Error executing row event: 'Table 'ha.heartbeat' doesn't exist'",
+                Some(Conflict::Missing),
+            ),
+            (
+                "Write_rows event on table ha.heartbeat; Duplicate entry 'primary' for key",
+                Some(duplicate),
+            ),
+            (
+                "Update_rows event on table ha.heartbeat; Lock wait timeout exceeded",
+                None,
+            ),
+            (
+                "Update_rows event on table alpha.heartbeat; Can't find record in 'heartbeat'",
+                None,
+            ),
+        ];
+
+        for (message, expected) in cases {
+            assert_eq!(Conflict::parse(message, "HA"), expected, "{message}");
+        }
+    }
+}
