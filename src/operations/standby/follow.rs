@@ -220,7 +220,7 @@ async fn plan(
 
     link.servers.clone_from(&site_view.addresses);
     // Any replica of the source may become the donor for the first clone.
-    let source_replicas = source_cluster.into_iter().flat_map(upstream_replicas::replicas);
+    let source_replicas = source_cluster.into_iter().flat_map(upstream_replicas::donors);
     link.upstreams = source_replicas.map(|server| server.server_uuid).collect();
 
     let data = choose_data(config, own, &address, &server_view, args.data).await?;

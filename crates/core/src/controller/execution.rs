@@ -141,6 +141,10 @@ impl Execution {
             }
         }
 
+        if let MysqlAction::FollowSource { via, .. } = &self.action {
+            server.actions.failed_upstream.clone_from(via);
+        }
+
         let failure = Failure {
             kind,
             why: error.why,

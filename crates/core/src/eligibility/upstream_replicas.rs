@@ -1,48 +1,89 @@
 //! Which members may be the upstream replica of a standby, and whether what they have passed on can be trusted.
 
-use super::{candidates, problems};
+use super::problems;
+use crate::model::gtid::GtidSet;
 use crate::model::records::{AgentRecord, DurabilityMode, IneligibleKind, MemberState, Topology};
 use crate::model::remote::RemoteServer;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::model::unverified::UpstreamDefect;
 use crate::verification;
 
-/// Returns the replicas of `cluster` from which a standby may replicate.
-pub fn replicas(cluster: &ClusterSnapshot) -> Vec<RemoteServer> {
+/// Whether a standby can replicate from one of its source's voters.
+pub(crate) enum Voter {
+    /// It can, however far that replica lags.
+    Usable(RemoteServer),
+    /// The replica is down, or its state is not known.
+    Unavailable,
+    /// Waiting will not help: the replica has a defect or an unsuitable setting, or lacks binary logs that are needed.
+    Unsuitable,
+}
+
+/// Assesses the replicas of `cluster` that vote, in the order of their names. An election fetches from every voter, so a
+/// voter's transactions survive a failover. `received` is what the standby has.
+pub(crate) fn voters(cluster: &ClusterSnapshot, received: &GtidSet) -> Vec<Voter> {
     let Some(topology) = cluster.topology.record() else {
         return Vec::new();
     };
 
-    cluster
-        .agents
-        .values()
-        .map(|node| &node.record)
-        .filter(|agent| may_be_upstream(cluster, topology, agent))
-        .filter_map(RemoteServer::of)
-        .collect()
+    let mut voters = Vec::new();
+    for name in topology.members.keys() {
+        match assess(cluster, topology, name) {
+            Some(Voter::Usable(server)) if !received.contains(&server.purged) => voters.push(Voter::Unsuitable),
+            Some(voter) => voters.push(voter),
+            None => {}
+        }
+    }
+    voters
 }
 
-/// Returns whether a member is a replica without defects that serves reads, could be promoted and votes. An election
-/// fetches from every voter, so a voter's transactions survive a failover.
-fn may_be_upstream(cluster: &ClusterSnapshot, topology: &Topology, agent: &AgentRecord) -> bool {
-    let name = &agent.name;
+/// Returns the replicas of `cluster` that a standby may clone: the usable voters that serve reads.
+pub fn donors(cluster: &ClusterSnapshot) -> Vec<RemoteServer> {
+    let Some(topology) = cluster.topology.record() else {
+        return Vec::new();
+    };
+
+    let mut donors = Vec::new();
+    for (name, member) in &topology.members {
+        if member.state == MemberState::Read
+            && let Some(Voter::Usable(server)) = assess(cluster, topology, name)
+        {
+            donors.push(server);
+        }
+    }
+    donors
+}
+
+/// Assesses the member `name`. `None` unless it is a replica that votes.
+fn assess(cluster: &ClusterSnapshot, topology: &Topology, name: &str) -> Option<Voter> {
+    let member = topology.members.get(name)?;
+    let agent = cluster.agents.get(name).map(|node| &node.record);
     let is_voter = if topology.durability.mode == DurabilityMode::Async {
-        !agent.non_sync
+        agent.is_some_and(|agent| !agent.non_sync)
     } else {
         topology.durability.counts_on(name)
     };
-    let is_primary = topology.primary.as_ref() == Some(name);
-    let serves_reads = topology
-        .members
-        .get(name)
-        .is_some_and(|member| member.state == MemberState::Read);
-    if !is_voter || is_primary || !serves_reads {
-        return false;
+    if !is_voter || topology.primary.as_deref() == Some(name) {
+        return None;
     }
 
-    let allow_newer = true;
-    let is_promotable = candidates::why_not_promotable(cluster, topology, name, allow_newer).is_none();
-    is_promotable && defect(topology, agent).is_none()
+    let (Some(agent), Some(server)) = (agent, agent.and_then(|agent| agent.server.as_ref())) else {
+        return Some(Voter::Unavailable);
+    };
+    if problems::has(agent, IneligibleKind::Unobserved) {
+        return Some(Voter::Unavailable);
+    }
+
+    let is_ineligible = server.ineligible.iter().any(|problem| !problem.is_last_resort());
+    if is_ineligible || defect(topology, agent).is_some() {
+        return Some(Voter::Unsuitable);
+    }
+
+    let is_out_of_service = agent.manually_fenced || cluster.maintenance_of(name).is_some();
+    let has_other_data = !server.errant.is_empty() || server.server_uuid != member.server_uuid;
+    if is_out_of_service || has_other_data {
+        return Some(Voter::Unavailable);
+    }
+    Some(RemoteServer::of(agent).map_or(Voter::Unavailable, Voter::Usable))
 }
 
 /// Returns why a member's data or binary log may not be the cluster's.

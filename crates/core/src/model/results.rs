@@ -20,6 +20,8 @@ pub struct ActionResults {
     pub enabling_writes_until: Option<Moment>,
     /// The last successful remote fence: the UUID of the server proven read-only, and when the action *started*.
     pub fenced_remote: Option<(String, Moment)>,
+    /// `host:port` of the upstream replica in the last `FollowSource` that failed.
+    pub failed_upstream: Option<String>,
     /// The last local change to a member's accounts. Cleared when another starts.
     pub accounts: Option<AccountChange>,
     /// The members whose accounts are locked locally, from the last `MysqlAction::FindLocked`.

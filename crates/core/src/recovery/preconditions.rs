@@ -426,7 +426,7 @@ pub fn donor(ctx: &Context<'_>, from: Option<&str>, avoid: Option<&str>) -> Resu
 /// address `avoid` comes last. Returns `None` if no server is known.
 fn seed_donor(ctx: &Context<'_>, avoid: Option<&str>) -> Option<Donor> {
     let remote = &ctx.view.server.remote;
-    let servers = upstream_replicas::replicas(&remote.cluster)
+    let servers = upstream_replicas::donors(&remote.cluster)
         .into_iter()
         .chain(remote.head.clone());
     let server = servers.min_by_key(|server| avoid == Some(&server.address))?;

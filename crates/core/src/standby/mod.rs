@@ -4,6 +4,7 @@
 //! side changes only its own `topology`, and watches the other's.
 
 pub(crate) mod activation;
+mod choice;
 pub mod follow;
 pub(crate) mod lag;
 pub mod report;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::choice::{self, Choice};
 use super::{trust, upstream};
 use crate::context::Context;
 use crate::durability::members::acknowledging_members;
@@ -165,6 +166,18 @@ pub(crate) fn problem(ctx: &Context<'_>, link: &Link) -> Option<Message> {
     if upstream::is_connected(ctx) {
         return None;
     }
+    if remote.head.is_some()
+        && ctx
+            .facts()
+            .is_some_and(|facts| choice::choose(ctx, facts) == Choice::AwaitReplica)
+    {
+        let text = format!(
+            "the standby lags until a replica of {name} is available, because a failover there could discard what the \
+             primary sends"
+        );
+        return Some(Message::new(text).with_hint("run 'mysql-ha-agent status' on the source"));
+    }
+
     let why = match ctx.channel().and_then(describe_error) {
         Some(error) => error,
         None => ctx.attempts(MysqlKind::FollowSource).failure()?.why.clone(),
@@ -270,7 +283,7 @@ fn obstacle(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> Option<Mes
             return Some("the standby's lag is not known yet".into());
         };
         if lag > MAX_LAG {
-            return Some(describe_lag(facts, lag));
+            return Some(describe_lag(ctx, facts, lag));
         }
     }
 
@@ -312,8 +325,18 @@ fn too_few_acknowledgers(ctx: &Context<'_>, durability: &Durability) -> Option<M
 }
 
 /// Describes a lag that is too high for a site switchover.
-fn describe_lag(facts: &ServerFacts, lag: Duration) -> Message {
+fn describe_lag(ctx: &Context<'_>, facts: &ServerFacts, lag: Duration) -> Message {
     let behind = format!("the standby is {:.1} s behind", lag.as_secs_f64());
+
+    if let Some(upstream) = choice::current(ctx)
+        && let Some(server) = &upstream.server
+        && server.lag_ms > Some(milliseconds(lag / 2))
+    {
+        let name = &upstream.name;
+        return Message::new(format!("{behind}, because its upstream replica {name} lags")).with_hint(format!(
+            "look for a lock or a long statement in SHOW PROCESSLIST on {name}"
+        ));
+    }
     if facts.executed.contains(&facts.received()) {
         return Message::new(behind);
     }

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::choice::{self, Choice};
 use crate::context::Context;
 use crate::decision::Outcome;
-use crate::eligibility::{policy, upstream_replicas};
+use crate::eligibility::policy;
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::facts::{Channel, IoThread, ServerFacts, has_data_conflict};
 use crate::model::gtid::GtidSet;
@@ -17,12 +18,6 @@ use crate::model::remote::RemoteServer;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::Moment;
 use crate::retry;
-
-/// The highest lag at which a replica of the source is chosen as the upstream replica.
-const MAX_LAG_TO_CHOOSE: Duration = Duration::from_secs(1);
-
-/// The highest lag at which the current upstream replica is kept.
-const MAX_LAG_TO_KEEP: Duration = Duration::from_secs(5);
 
 /// How long one action waits for the applier.
 pub(super) const WAIT_SLICE: Duration = Duration::from_millis(250);
@@ -75,16 +70,13 @@ pub(crate) fn follow(ctx: &Context<'_>, link: &Link) -> Option<Outcome> {
         return None;
     }
 
-    // If a failed attempt has left us disconnected, fall back to the source's primary.
-    let attempts = ctx.attempts(MysqlKind::FollowSource);
-    let has_failed = attempts.failure().is_some();
-    let is_replicating = is_connected(ctx);
-    let upstream_replica = if has_failed && !is_replicating {
-        None
-    } else {
-        choose_upstream_replica(ctx, facts)
+    let upstream_replica = match choice::choose(ctx, facts) {
+        Choice::Replica(address) => Some(address),
+        Choice::Primary => None,
+        Choice::AwaitReplica => return leave_unsafe_upstream(ctx),
     };
-    let wanted = &upstream_replica.as_ref().unwrap_or(source).address;
+    let wanted = upstream_replica.as_ref().unwrap_or(&source.address);
+    let is_replicating = is_connected(ctx);
     let has_wanted_source = ctx.channel().is_some_and(|channel| channel.source == *wanted);
 
     let has_errant = !server.errant.is_empty();
@@ -95,6 +87,8 @@ pub(crate) fn follow(ctx: &Context<'_>, link: &Link) -> Option<Outcome> {
         return disable_semi_sync(facts);
     }
 
+    let attempts = ctx.attempts(MysqlKind::FollowSource);
+    let has_failed = attempts.failure().is_some();
     let retry = if has_errant || (is_replicating && has_failed) {
         retry::FOLLOW_SLOWLY
     } else if has_wanted_source {
@@ -110,10 +104,20 @@ pub(crate) fn follow(ctx: &Context<'_>, link: &Link) -> Option<Outcome> {
     let action = MysqlAction::FollowSource {
         address: source.address.clone(),
         server_uuid: source.server_uuid.clone(),
-        via: upstream_replica.map(|replica| replica.address),
+        via: upstream_replica,
         known: before_link.clone(),
     };
     Some(Outcome::wait(Role::Replica, Reason::Standby, text).mysql(action))
+}
+
+/// Stops receiving from a server that may send what the source will not keep. `None` if there is nothing to stop.
+fn leave_unsafe_upstream(ctx: &Context<'_>) -> Option<Outcome> {
+    if ctx.channel()?.io == IoThread::No || !choice::is_current_unsafe(ctx) {
+        return None;
+    }
+
+    let text = "standby: stopping the IO thread until a replica of the source is available";
+    Some(Outcome::wait(Role::Replica, Reason::Standby, text).mysql(MysqlAction::StopIo))
 }
 
 /// Returns whether an operator or a backup controls the channel, or a data conflict has stopped it.
@@ -142,35 +146,6 @@ fn extra_transactions(facts: &ServerFacts, source: &RemoteServer, link: &Link, b
         facts.executed.of_server(&facts.server_uuid)
     };
     candidates.subtract(&source.executed).subtract(before_link)
-}
-
-/// Chooses the replica of the source to replicate from, and prefers the current one. `None` if none is usable.
-///
-/// The primary sends a transaction before any replica has it. Replicating from the primary could therefore leave the
-/// standby with a transaction that a failover at the source discards.
-fn choose_upstream_replica(ctx: &Context<'_>, facts: &ServerFacts) -> Option<RemoteServer> {
-    let received = facts.received();
-    let channel = facts.channel.as_ref();
-    let had_time_to_connect = ctx.attempts(MysqlKind::FollowSource).is_due(retry::FOLLOW_AGAIN);
-    let cannot_connect = had_time_to_connect && channel.is_some_and(|channel| channel.io == IoThread::Connecting);
-
-    let mut first_alternative = None;
-    for replica in upstream_replicas::replicas(&ctx.view.server.remote.cluster) {
-        let Some(lag) = replica.lag else { continue };
-        let has_needed_logs = received.contains(&replica.purged);
-        if !has_needed_logs {
-            continue;
-        }
-
-        let is_current = channel.is_some_and(|channel| channel.source == replica.address);
-        if is_current && !cannot_connect && lag <= MAX_LAG_TO_KEEP {
-            return Some(replica);
-        }
-        if !is_current && lag <= MAX_LAG_TO_CHOOSE {
-            first_alternative.get_or_insert(replica);
-        }
-    }
-    first_alternative
 }
 
 /// Returns the action that commits this server's no-ops on a source with agents, which may one day replicate from us.

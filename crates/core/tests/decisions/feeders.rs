@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
-use fixtures::world::{NOW, World, address, gtids, replica, uuid};
+use fixtures::world::{NOW, World, address, gtids, names, replica, uuid};
 use mysql_ha_core::context::Context;
 use mysql_ha_core::model::action::{Action, MysqlAction, MysqlKind, Op, Record};
+use mysql_ha_core::model::facts::IoThread;
 use mysql_ha_core::model::link::{Link, Remote};
-use mysql_ha_core::model::records::{AgentRecord, DivergenceRecord, Ineligibility, IneligibleKind, Topology};
+use mysql_ha_core::model::records::{
+    AgentRecord, DivergenceRecord, Ineligibility, IneligibleKind, MemberState, Topology,
+};
 use mysql_ha_core::model::remote::RemoteView;
 use mysql_ha_core::model::snapshot::{ClusterSnapshot, Node};
 use mysql_ha_core::model::time::Wall;
@@ -180,8 +183,53 @@ fn a_member_that_cannot_be_promoted_does_not_feed() {
         let mut world = fed().with(disqualify);
         assert_eq!(next_feeder(&mut world), Some(address("db9")), "{case}");
         source(&mut world).agents.remove("db9");
+        assert_eq!(next_feeder(&mut world), None, "{case}");
+        source_topology(&mut world).durability.degraded = true;
         assert_eq!(next_feeder(&mut world), Some(address("db7")), "{case}");
     }
+}
+
+fn set_lag(world: &mut World, name: &str, seconds: u64) {
+    let agent = &mut source(world).agents.get_mut(name).unwrap().record;
+    agent.server.as_mut().unwrap().lag_ms = Some(seconds * 1000);
+    report(agent, IneligibleKind::NoProgress);
+    source_topology(world).members.get_mut(name).unwrap().state = MemberState::Na;
+}
+
+#[test]
+fn a_lagging_replica_is_left_only_for_another_replica() {
+    let mut world = fed();
+    set_lag(&mut world, "db8", 600);
+    set_lag(&mut world, "db9", 598);
+    assert_eq!(next_feeder(&mut world), None);
+
+    set_lag(&mut world, "db9", 300);
+    assert_eq!(next_feeder(&mut world), Some(address("db9")));
+
+    source_topology(&mut world).durability.degraded = true;
+    assert_eq!(next_feeder(&mut world), Some(address("db7")), "it cannot fail over");
+}
+
+#[test]
+fn the_standby_leaves_the_primary_and_waits_for_a_replica() {
+    let mut world = fed();
+    connect(&mut world, "db7");
+    source(&mut world).agents.retain(|name, _| name == "db7");
+    settle(&mut world);
+    assert_eq!(names(&world.step()), ["StopIo"]);
+
+    world.channel().io = IoThread::No;
+    assert!(obstacle(&mut world).contains("until a replica of cluster other is available"));
+}
+
+#[test]
+fn the_standby_does_not_wait_for_replicas_that_can_never_serve_it() {
+    let mut world = fed();
+    for name in ["db8", "db9"] {
+        let agent = &mut source(&mut world).agents.get_mut(name).unwrap().record;
+        report(agent, IneligibleKind::Filters);
+    }
+    assert_eq!(next_feeder(&mut world), Some(address("db7")));
 }
 
 #[test]
