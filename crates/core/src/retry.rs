@@ -86,7 +86,7 @@ fn after_failure(failure: &Failure) -> Option<Retry> {
         Kind::AwaitAcknowledgements | Kind::RestoreFlushing | Kind::ReconcileHeartbeats => every(secs(1)),
         // Nothing was attempted, because a backup is running.
         Kind::Evict | Kind::Readmit | Kind::FindLocked if !failure.touched => every(secs(2)),
-        Kind::Acknowledge | Kind::SetSuperReadOnly => every(secs(5)),
+        Kind::Acknowledge | Kind::SetSuperReadOnly | Kind::ResetGtids => every(secs(5)),
         Kind::Clone => CLONE,
         Kind::PersistReadOnly | Kind::CreateHeartbeatTable | Kind::RemoveSource => every(secs(10)),
         // Usually a missing privilege. Commits may be waiting for a readmission.

@@ -76,6 +76,8 @@ pub struct FollowArgs {
     pub allow_data_loss: bool,
 
     /// Confirm that this cluster's data is a copy of the source's, such as a dump that was loaded with its GTIDs
+    ///
+    /// If the source is a cluster, this deletes this cluster's binary logs.
     #[arg(long, conflicts_with = "clone")]
     pub keep_data: bool,
 

@@ -23,6 +23,7 @@ mod partial_transaction;
 mod plugins;
 mod relay_log;
 pub(super) mod replicate;
+mod reset_gtids;
 
 use std::time::Duration;
 
@@ -180,6 +181,7 @@ impl Control {
             MysqlAction::EndLoginDelays => accounts::end_login_delays(&mut self.conn).await,
             MysqlAction::FindLocked => accounts::find_locked(&mut self.conn).await,
             MysqlAction::Clone(order) => clone::start(self, &order.address, &order.server_uuid).await,
+            MysqlAction::ResetGtids { from, to } => reset_gtids::reset(self, from, to).await,
             MysqlAction::CancelClone => clone::cancel(self).await,
             MysqlAction::FinishClone { .. } => clone::forget_channels(self).await,
         }

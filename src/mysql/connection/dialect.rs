@@ -32,6 +32,16 @@ impl Version {
             "SHOW MASTER STATUS"
         }
     }
+
+    /// Returns the statement that deletes the binary logs and the GTIDs. It was renamed in the same versions.
+    #[must_use]
+    pub(crate) fn reset_binary_logs(self) -> &'static str {
+        if self >= Version(8, 2, 0) {
+            "RESET BINARY LOGS AND GTIDS"
+        } else {
+            "RESET MASTER"
+        }
+    }
 }
 
 impl fmt::Display for Version {

@@ -252,11 +252,7 @@ impl Server {
 
     /// Deletes the binary logs and the GTIDs.
     async fn reset_logs(&mut self) -> Result<(), MysqlError> {
-        let sql = if self.version().await? < Version(8, 2, 0) {
-            "RESET MASTER"
-        } else {
-            "RESET BINARY LOGS AND GTIDS"
-        };
+        let sql = self.version().await?.reset_binary_logs();
         self.run(sql).await
     }
 

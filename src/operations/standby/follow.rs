@@ -72,6 +72,9 @@ pub(crate) async fn follow(
         _ => format!("Plan: keep this cluster's data, make it read-only, and replicate from {remote}.\n"),
     };
     reporter.step(&summary);
+    if data == Data::Keep && remote.is_cluster() {
+        reporter.step("This cluster forgets the GTIDs that the source lacks, which DELETES ITS BINARY LOGS.\n");
+    }
     if args.dry_run {
         return Ok("Dry run: nothing was changed.\n".to_owned());
     }
@@ -223,7 +226,7 @@ async fn plan(
     let source_replicas = source_cluster.into_iter().flat_map(upstream_replicas::donors);
     link.upstreams = source_replicas.map(|server| server.server_uuid).collect();
 
-    let data = choose_data(config, own, &address, &server_view, args.data).await?;
+    let data = choose_data(config, own, &link.remote, &address, &server_view, args.data).await?;
     if data == Data::Replace {
         link.allow_data_loss = args.allow_data_loss;
         check_clones(config, own, &link, &address, reporter).await?;
@@ -272,6 +275,7 @@ fn standby_link(
 async fn choose_data(
     config: &Config,
     own: &ClusterSnapshot,
+    remote: &Remote,
     source_address: &str,
     source_view: &RemoteView,
     requested: Option<Data>,
@@ -298,6 +302,9 @@ async fn choose_data(
         clone: source::check_clonable(config, source_address, &local_server.version).await,
     };
     let data = follow::choose(&sides, topology, requested)?;
+    if data == Data::Keep && remote.is_cluster() {
+        follow::check_gtid_reset(&sides, topology)?;
+    }
 
     let can_become_leader = allows_promotion(agent) && own.pause.present().is_none();
     if data == Data::Replace && !can_become_leader {
@@ -455,7 +462,7 @@ fn is_replicating(topology: &Topology, link: &Link, name: &str, agent: &AgentRec
     let Some(source) = agent.server.as_ref().and_then(|server| server.source.as_ref()) else {
         return false;
     };
-    if !source.io_running || !source.sql_running || topology.is_detached(name) {
+    if !source.io_running || !source.sql_running || topology.is_detached(name) || link.local.is_none() {
         return false;
     }
 

@@ -26,7 +26,7 @@ use super::roles::rebuilding::Rebuilding;
 use super::roles::replica::state::Replica;
 use super::roles::replica::{self, probe, source};
 use super::roles::resume;
-use super::standby::{self, seed, sides};
+use super::standby::{self, gtid_reset, seed, sides};
 use super::{flushing, switchover};
 use crate::model::action::{Action, AwaitedHook, MysqlAction, Purpose};
 use crate::model::reason::Reason;
@@ -268,6 +268,7 @@ impl Controller {
         try_rule!(Rule::Restoring, restore::suspend(ctx));
         try_rule!(Rule::Seed, seed::step(ctx, &mut local.cloning));
         try_rule!(Rule::Detach, history::detach_self(ctx, &mut local.history));
+        try_rule!(Rule::ResetGtids, gtid_reset::step(ctx));
         try_rule!(Rule::EndMaintenance, maintenance::end(ctx, Role::Replica));
 
         if let Some(cause) = vacancy::cause(ctx, &local.receiver) {

@@ -57,6 +57,8 @@ rules! {
     RecordLink,
     /// A standby's data is being replaced: clone the source, or wait for the member that does.
     Seed,
+    /// A standby has kept its data: forget the GTIDs from before the link.
+    ResetGtids,
     /// Leader of a standby: take over from the source.
     Activate,
     /// Leader of a standby: replicate from the source.

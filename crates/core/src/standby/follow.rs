@@ -1,12 +1,15 @@
 //! What `standby follow` does with a cluster's data and its `topology`.
 
+use std::collections::BTreeSet;
+
 use super::sides;
+use crate::eligibility::{candidates, problems};
 use crate::message::plural;
 use crate::model::gtid::GtidSet;
-use crate::model::link::Link;
+use crate::model::link::{GtidReset, Link};
 use crate::model::message::Message;
 use crate::model::reason::Reason;
-use crate::model::records::{Durability, DurabilitySettings, MemberState, ServerRecord, Topology};
+use crate::model::records::{Durability, DurabilitySettings, IneligibleKind, MemberState, ServerRecord, Topology};
 use crate::model::remote::RemoteServer;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::Wall;
@@ -17,7 +20,8 @@ use crate::model::unverified::Unverified;
 pub enum Data {
     /// The cluster is a standby already and has not diverged, so replication continues.
     Continue,
-    /// The data is kept. It may have GTIDs that the source lacks, but the source's binary logs apply to it.
+    /// The data is kept, and the source's binary logs apply to it. If the source is a cluster, the GTIDs that it lacks
+    /// are forgotten.
     Keep,
     /// A clone of the source replaces the data.
     Replace,
@@ -62,6 +66,7 @@ pub fn choose(sides: &Sides<'_>, topology: &Topology, asked: Option<Data>) -> Re
         Some(Data::Keep) if has_diverged(sides, topology) || is_seeding(topology) => {
             return Err(Message::new("this cluster's data is not a copy of the source's").with_hint(CLONE));
         }
+        Some(Data::Keep) if topology.standby().is_some_and(|link| link.gtid_reset.is_some()) => Data::Continue,
         Some(data) => data,
         None => choose_without_loss(sides, topology)?,
     };
@@ -79,6 +84,44 @@ pub fn choose(sides: &Sides<'_>, topology: &Topology, asked: Option<Data>) -> Re
         return Err(problem.with_hint(format!("{CLONE}, or start from a newer dump")));
     }
     Ok(data)
+}
+
+/// Checks that the cluster may forget the GTIDs that its source cluster lacks, and can do so on every member.
+///
+/// # Errors
+/// The command seems to run on the wrong side, or a member could not take part.
+pub fn check_gtid_reset(sides: &Sides<'_>, topology: &Topology) -> Result<(), Message> {
+    let extra = extra_transactions(sides, topology);
+
+    for (name, member) in &topology.members {
+        let source_is_our_copy = !sides.source.executed.of_server(&member.server_uuid).is_empty();
+        let later_writes = extra.of_server(&member.server_uuid);
+        if source_is_our_copy && !later_writes.is_empty() {
+            let count = plural(later_writes.count(), "transaction");
+            return Err(Message::new(format!(
+                "the source has a copy of this cluster's data, and {name} has committed {count} since"
+            ))
+            .with_hint("check that this is the side to become the standby")
+            .with_hint(CLONE));
+        }
+
+        let Some(agent) = sides.own.agents.get(name).map(|node| &node.record) else {
+            return Err(Message::new(format!("the agent on {name} is not running")).with_hint("start it"));
+        };
+        if problems::has(agent, IneligibleKind::SourceDelay) {
+            return Err(Message::new(format!(
+                "{name} is a delayed replica, and all members must catch up first"
+            ))
+            .with_hint("set SOURCE_DELAY=0 there until this command has finished"));
+        }
+
+        let is_leader = topology.primary.as_ref() == Some(name);
+        if is_leader && (!candidates::allows_promotion(agent) || sides.own.pause.present().is_some()) {
+            return Err(Message::new(format!("{name} could not become the standby leader"))
+                .with_hint("end a pause, or switch over to a host that can be promoted"));
+        }
+    }
+    Ok(())
 }
 
 /// Chooses for an operator who has not. The error says why no choice is known to be safe.
@@ -183,11 +226,14 @@ pub fn following(topology: &Topology, mut link: Link, data: Data, seed: &str, no
         link.local = Some(GtidSet::new());
         link.unverified = None;
         link.seed = Some(seed.to_owned());
-        discard_data(&mut next, &mut link);
+        link.discarded = end_history(&mut next);
+    } else if data == Data::Keep && link.remote.is_cluster() {
+        link.gtid_reset = Some(GtidReset::Requested);
     } else if data == Data::Continue
         && let Some(old_link) = topology.standby()
     {
         link.local = old_link.local.clone();
+        link.gtid_reset = old_link.gtid_reset.clone();
 
         // What has been verified holds only for one source.
         let is_same_source = old_link.id == link.id || old_link.remote == link.remote;
@@ -201,14 +247,10 @@ pub fn following(topology: &Topology, mut link: Link, data: Data, seed: &str, no
     sides::as_standby(&next, link, Reason::Standby, now)
 }
 
-/// Records that the data of every member is given up, and detaches them all until they are cloned.
-fn discard_data(topology: &mut Topology, link: &mut Link) {
-    link.discarded = topology
-        .members
-        .values()
-        .map(|member| member.server_uuid.clone())
-        .collect();
-    topology.detached.extend(link.discarded.iter().cloned());
+/// Detaches every member, and removes all that refers to the cluster's GTIDs. Returns each member's `server_uuid`.
+pub(super) fn end_history(topology: &mut Topology) -> BTreeSet<String> {
+    let servers = BTreeSet::from_iter(topology.members.values().map(|member| member.server_uuid.clone()));
+    topology.detached.extend(servers.iter().cloned());
     for member in topology.members.values_mut() {
         member.state = MemberState::Na;
     }
@@ -224,6 +266,7 @@ fn discard_data(topology: &mut Topology, link: &mut Link) {
         durability: topology.durability.mode,
         sync_replicas: topology.durability.sync_replicas,
     });
+    servers
 }
 
 /// Returns `topology` with the clone of the source abandoned, so that the members whose data is untouched elect a

@@ -6,6 +6,7 @@
 pub(crate) mod activation;
 mod choice;
 pub mod follow;
+pub(crate) mod gtid_reset;
 pub(crate) mod lag;
 pub mod report;
 pub(crate) mod seed;

@@ -253,13 +253,12 @@ fn obstacle(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> Option<Mes
     let remote = &ctx.view.server.remote;
     let name = &link.remote;
 
-    let no_primary = || Message::new(format!("{name} has no primary"));
     let source = match upstream::source(ctx, link) {
         Some(source) if remote.is_within(MAX_REPORT_AGE, ctx.now) => source,
-        _ => return Some(no_primary()),
+        _ => return Some(format!("{name} has no primary").into()),
     };
     let Some(before_link) = &link.local else {
-        return Some(no_primary());
+        return Some("the standby has not begun to replicate yet".into());
     };
     let facts = match ctx.facts() {
         Some(facts) if ctx.healthy() && upstream::is_connected(ctx) => facts,
@@ -288,7 +287,8 @@ fn obstacle(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> Option<Mes
     }
 
     if link.remote.is_cluster() && !source.executed.contains(before_link) {
-        return Some(format!("{name} has yet to receive the GTIDs that the standby had before the link").into());
+        let why = Message::new(format!("{name} lacks GTIDs that the standby had before the link"));
+        return Some(why.with_hint("see 'mysql-ha-agent standby follow --keep-data --dry-run' on the standby"));
     }
 
     too_few_acknowledgers(ctx, durability)

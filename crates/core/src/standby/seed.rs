@@ -22,7 +22,8 @@ pub(crate) fn step(ctx: &Context<'_>, attempt: &mut Option<Attempt>) -> Option<O
         _ => return Some(clone::waiting("waiting for the local MySQL server to respond")),
     };
 
-    if let Some(outcome) = prepare(ctx, facts) {
+    let preparing = |text| clone::waiting(format!("preparing to clone: {text}"));
+    if let Some(outcome) = take_out_of_service(ctx, facts, preparing) {
         return Some(outcome);
     }
     if seed != ctx.me() {
@@ -59,10 +60,13 @@ pub(crate) fn step(ctx: &Context<'_>, attempt: &mut Option<Attempt>) -> Option<O
     }
 }
 
-/// Returns the next step in taking the local server out of service for a clone, or `None` once it is ready.
-fn prepare(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Outcome> {
-    let preparing = |text| clone::waiting(format!("preparing to clone: {text}"));
-
+/// Returns the next step in taking the local server out of service, or `None` once it is ready. `preparing` describes
+/// a step.
+pub(super) fn take_out_of_service(
+    ctx: &Context<'_>,
+    facts: &ServerFacts,
+    preparing: fn(&'static str) -> Outcome,
+) -> Option<Outcome> {
     if let Some(ops) = quorum::withdraw_ops(ctx) {
         return Some(preparing("withdrawing this server's vote").write(Purpose::Withdraw, ops));
     }

@@ -150,6 +150,7 @@ pub(crate) fn maintained(ctx: &Context<'_>, topology: &Topology) -> Option<Topol
 
     // Record the transactions from before the link. Only a reading of a fenced server has all of them.
     if link.local.is_none()
+        && link.gtid_reset.is_none()
         && let Some(source) = &remote.head
         && let Some(facts) = ctx.facts()
         && facts.super_read_only

@@ -179,7 +179,7 @@ fn source_unchanged_since(ctx: &Context<'_>) -> Option<Moment> {
 }
 
 /// Returns whether the agent's record shows its server as it was after `moment`. A new record can have an old reading.
-fn has_read_since(agent: &Versioned<AgentRecord>, moment: Moment) -> bool {
+pub(super) fn has_read_since(agent: &Versioned<AgentRecord>, moment: Moment) -> bool {
     let Some(server) = &agent.record.server else {
         return false;
     };

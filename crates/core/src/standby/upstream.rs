@@ -149,21 +149,19 @@ fn extra_transactions(facts: &ServerFacts, source: &RemoteServer, link: &Link, b
 }
 
 /// Returns the action that commits this server's no-ops on a source with agents, which may one day replicate from us.
-/// The standby leader adds the GTIDs from before the link. `None` if nothing can or needs to be committed now.
+/// `None` if nothing can or needs to be committed now.
 pub(crate) fn reconcile(ctx: &Context<'_>, link: &Link) -> Option<MysqlAction> {
     let source = source(ctx, link)?;
     if !source.writable || !link.remote.is_cluster() {
         return None;
     }
 
-    let mut gtids = ctx.view.server.no_ops.clone();
-    if ctx.own_master().is_some()
-        && let Some(before_link) = &link.local
-    {
-        gtids = gtids.union(before_link);
-    }
-
-    let missing = gtids.subtract(&source.executed).of_others(&source.server_uuid);
+    let missing = ctx
+        .view
+        .server
+        .no_ops
+        .subtract(&source.executed)
+        .of_others(&source.server_uuid);
     if missing.is_empty() || !ctx.attempts(MysqlKind::ReconcileNoOps).is_due(retry::RECONCILE_NO_OPS) {
         return None;
     }

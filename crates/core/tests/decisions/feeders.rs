@@ -348,6 +348,7 @@ fn kept_data_is_not_ready_until_all_of_the_leaders_was_verified() {
     let follow = |world: &mut World, link: Link, data| {
         *world.topology() = following(world.topology(), link, data, "db1", Wall::default());
         world.topology().link.as_mut().unwrap().local = Some(gtids(9));
+        world.topology().link.as_mut().unwrap().gtid_reset = None;
     };
     let mut world = fed().with(|w| verify(w.topology(), &["db1"], "", true));
     follow(&mut world, link(1, true), Data::Keep);

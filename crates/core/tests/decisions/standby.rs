@@ -5,7 +5,7 @@ use std::time::Duration;
 use fixtures::world::{NOW, World, address, gtids, names, primary, promoted, replica, request, seen, uuid};
 use mysql_ha_core::context::Context;
 use mysql_ha_core::model::gtid::GtidSet;
-use mysql_ha_core::model::link::{Link, Remote};
+use mysql_ha_core::model::link::{GtidReset, Link, Remote};
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{DurabilityMode, Progress, SwitchoverRequest};
 use mysql_ha_core::model::remote::{RemoteServer, RemoteView};
@@ -132,6 +132,27 @@ pub(crate) fn scenarios(case: &mut impl FnMut(Rule, &'static str, &'static str, 
             world.with(|w| w.view.server.remote.read_at = Some(NOW - Duration::from_secs(60)))
         },
     );
+    for (actions, what, executed) in [
+        ("ResetGtids", "a member has the GTIDs from before the link", gtids(9)),
+        ("ResetGtids", "its reset was interrupted", GtidSet::new()),
+        ("Members", "it has other transactions, and stays as it is", gtids(10)),
+        ("", "it has finished, and has not published that", gtids(3)),
+    ] {
+        let mut own = link(1, true);
+        own.gtid_reset = Some(GtidReset::Running {
+            before: gtids(9),
+            after: gtids(3),
+            pending: [uuid("db2")].into(),
+        });
+
+        let mut world = replica();
+        world.topology().link = Some(own);
+        world.topology().detached.insert(uuid("db2"));
+        world.facts().executed = executed;
+        world.facts().channel = None;
+        world.facts().semi_sync.replica = None;
+        case(Rule::ResetGtids, "standby", actions, what, world);
+    }
     case(Rule::Seed, "rebuilding", "StopIo", "the data is to be replaced", {
         replica().with(|w| {
             w.topology().link = Some(link(1, true)).map(|mut link| {

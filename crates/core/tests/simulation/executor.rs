@@ -7,7 +7,7 @@ use mysql_ha_core::model::action::{ActionError, ActionResult, MysqlAction, Mysql
 use mysql_ha_core::model::gtid::GtidSet;
 
 use super::disk::StateFiles;
-use super::mysqld::{Replication, SITE, to_gtids, uuid};
+use super::mysqld::{Replication, to_gtids, uuid};
 use super::round_trips::{ATTACH, COMPARISON, GREETING};
 use super::world::World;
 
@@ -183,9 +183,7 @@ impl World {
                 let hosts = [address, via.as_ref().unwrap_or(address)].map(|at| self.host_at(at));
                 self.follow(i, hosts, server_uuid, known, false)
             }
-            MysqlAction::ReconcileNoOps { address, set, .. } if self.host_at(address) >= SITE => {
-                self.commit_on_source(i, self.host_at(address), set).into()
-            }
+            MysqlAction::ResetGtids { from, to } => self.servers[i].reset_gtids(from, to).into(),
             MysqlAction::Compare { address, server_uuid } => {
                 let primary = self.host_at(address);
                 if !self.reaches(i, primary) || !self.server(primary).answers() {

@@ -289,16 +289,22 @@ impl Mysqld {
         Some((tx, false))
     }
 
-    /// Commits an empty transaction with the GTID of `tx`, unless the server has that.
-    pub(crate) fn commit_empty(&mut self, tx: Tx) {
-        if !self.log.contains(&tx) && !self.waiting.iter().any(|waiting| waiting.tx == tx) {
-            self.waiting.push(Waiting {
-                tx,
-                at: None,
-                client: false,
-                by: BTreeSet::new(),
-            });
+    /// Runs `ResetGtids`. The server then uses its GTID numbers again. Purged logs are not simulated.
+    pub(crate) fn reset_gtids(&mut self, from: &GtidSet, to: &GtidSet) -> Result<(), String> {
+        if !self.super_read_only || self.executed.gtids() != *from {
+            return Err("the GTIDs have changed".into());
         }
+
+        self.log.retain(|tx| to.contains(&to_gtids(&[*tx].into())));
+        self.executed = Set::default();
+        self.executed.all.extend(&self.log);
+        self.next = 0;
+        self.acknowledgements = 0;
+
+        self.retrieved = Set::default();
+        self.relay.clear();
+        self.channel = None;
+        Ok(())
     }
 
     /// Returns whether a commit waits for the disk.

@@ -8,7 +8,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use fixtures::rng::Rng;
 use mysql_ha_core::model::action::{Op, Path, Record};
-use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::link::{Link, Remote};
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{DurabilityMode, Progress, SwitchoverRequest, Topology};
@@ -19,7 +18,7 @@ use mysql_ha_core::standby::follow::{Data, following};
 use mysql_ha_core::verification::{self, Compared};
 
 use super::ensemble::GRANTED;
-use super::mysqld::{SITE, to_gtids};
+use super::mysqld::SITE;
 use super::plan::Plan;
 use super::world::{FAULTS_END, World};
 
@@ -73,18 +72,6 @@ impl World {
         watch.snapshot = other.zk.view(std::mem::take(&mut watch.snapshot), session, now);
         agent.server.remote = RemoteView::of_cluster(&watch.snapshot, watch.synced.unwrap()).unwrap();
         agent.dirty = true;
-    }
-
-    /// Runs `ReconcileNoOps` on the other site's primary.
-    pub(crate) fn commit_on_source(&mut self, i: usize, source: usize, set: &GtidSet) -> Result<(), String> {
-        if !self.reaches(i, source) || !self.server(source).accepts() {
-            return Err("cannot connect".into());
-        }
-        let source = &mut self.other.as_mut().unwrap().servers[source - SITE];
-        let log = self.servers[i].log.iter();
-        log.filter(|tx| set.contains(&to_gtids(&[**tx].into())))
-            .for_each(|tx| source.commit_empty(*tx));
-        Ok(())
     }
 
     fn ask_to_move(&mut self, force: bool) {

@@ -74,6 +74,9 @@ pub struct Link {
     /// The transactions from before the link that the source lacked. They are not errant. `None` until the standby
     /// leader has recorded them.
     pub local: Option<GtidSet>,
+    /// The removal of those GTIDs, while it lasts. Only the standby of an external source keeps them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gtid_reset: Option<GtidReset>,
     /// The `server_uuid` of each server whose data `standby follow` has discarded.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub discarded: BTreeSet<String>,
@@ -100,6 +103,23 @@ pub struct Link {
     /// See [`Self::grace`]. It is recorded because both sides must use the same value.
     #[serde(default = "grace_ms")]
     pub grace_ms: u64,
+}
+
+/// How far a standby that has kept its data is in forgetting the GTIDs that its source lacks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "phase", rename_all = "snake_case")]
+pub enum GtidReset {
+    /// The standby leader waits until all members have the same transactions.
+    Requested,
+    /// Each member replaces its executed set, and is detached until then.
+    Running {
+        /// The executed set that all members had.
+        before: GtidSet,
+        /// The part of it that has come from the source.
+        after: GtidSet,
+        /// The `server_uuid` of each member that has not finished.
+        pending: BTreeSet<String>,
+    },
 }
 
 /// Returns the default of [`Link::grace`], which outlasts a failover that coincides with a ZooKeeper leader election.

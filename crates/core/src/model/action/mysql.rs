@@ -236,6 +236,13 @@ pub enum MysqlAction {
     /// started twice. Returns once the clone is running in the background. Refused while this server receives,
     /// acknowledges or accepts writes.
     Clone(Box<CloneParams>),
+    /// Delete the binary logs and relay logs of a read-only server, and replace its executed set. The data is kept.
+    ResetGtids {
+        /// The executed set that the server must have.
+        from: GtidSet,
+        /// Its new executed set.
+        to: GtidSet,
+    },
     /// Cancel a running clone. The server then reports it as failed.
     CancelClone,
     /// After a clone, remove the cloned replication channels and the in-progress record, so that the server can
@@ -349,6 +356,7 @@ impl MysqlKind {
             Self::EndLoginDelays => "end login delays",
             Self::FindLocked => "find locked accounts",
             Self::Clone => "start clone",
+            Self::ResetGtids => "reset GTIDs",
             Self::CancelClone => "cancel clone",
             Self::FinishClone => "clean up after clone",
         }

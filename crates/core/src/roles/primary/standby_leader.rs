@@ -14,7 +14,7 @@ use crate::model::rule::Rule;
 use crate::plan::Plan;
 use crate::recovery::errant;
 use crate::roles::election::claim;
-use crate::standby::{activation, report, upstream};
+use crate::standby::{activation, gtid_reset, report, upstream};
 use crate::switchover;
 
 /// Replicates from the source and keeps the members ready to take over, or gives up the role.
@@ -97,7 +97,9 @@ fn procedure(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>, link: &L
         return Some(outcome.by(Rule::Activate));
     }
 
-    let mut ruling = switchover::step(ctx, &mut local.switchover)?;
+    let Some(mut ruling) = switchover::step(ctx, &mut local.switchover) else {
+        return Some(gtid_reset::begin(ctx, link)?.by(Rule::ResetGtids));
+    };
     ruling.outcome.exclusive = local.switchover.is_disabling_writes();
     Some(ruling)
 }
