@@ -10,6 +10,8 @@ use support::{
 };
 use tokio::time::sleep;
 
+use crate::restores::shell;
+
 pub(super) fn options() -> ClusterOptions {
     ClusterOptions {
         own_accounts: true,
@@ -152,6 +154,34 @@ pub(super) fn follow_line(source: &Cluster) -> String {
     )
 }
 
+/// Starts the agents of both sites. West gets a dump of east's application schema, and a year's worth of own GTIDs.
+pub(super) async fn load_dump(sites: &Sites) {
+    let source = sites.east.host("db1");
+    sites.east.start_agents();
+    at_rest(&sites.east, "db1").await;
+    create_accounts(source, &sites.west).await;
+
+    let writer = support::Writer::start(&sites.east, writer());
+    writer.wait_for_acknowledged(100).await;
+    shell(
+        source,
+        "mysqldump --single-transaction --source-data=2 --databases app > app.sql",
+    );
+    writer.stop().await;
+
+    let uuid: String = sites.west.host("db4").value("SELECT @@server_uuid").await;
+    let age = format!("SET GLOBAL gtid_purged='+{uuid}:20-80000000'");
+    for host in &sites.west.hosts {
+        host.execute(&["SET GLOBAL super_read_only=OFF", &age]).await;
+        shell(host, &format!("mysql < {}/app.sql", source.folder.display()));
+        host.execute(&[&format!("SET GLOBAL super_read_only={}", host.name != "db4")])
+            .await;
+    }
+    create_accounts(sites.west.host("db4"), &sites.east).await;
+    sites.west.start_agents();
+    at_rest(&sites.west, "db4").await;
+}
+
 pub(super) struct Bed {
     pub sites: Sites,
     pub writers: SiteWriters,
@@ -177,6 +207,20 @@ impl Bed {
             writers: SiteWriters::start(&sites, [self::writer(), self::writer()]),
             sites,
         };
+        bed.ready().await;
+        bed
+    }
+
+    /// Makes west the standby of east after [`load_dump`], and verifies it.
+    pub(super) async fn keeping_data(sites: Sites) -> Self {
+        let follow = format!("{} --keep-data", follow_line(&sites.east));
+        command(&sites.west, &follow).await.expect_code(0);
+
+        let bed = Self {
+            writers: SiteWriters::start(&sites, [writer(), writer()]),
+            sites,
+        };
+        command(&bed.sites.west, "verify").await.expect_code(0);
         bed.ready().await;
         bed
     }

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use fixtures::rng::Rng;
 use support::test_bed::{LIMIT, lasting};
-use support::{Cluster, Host, Kind, missing, run, wait_for, wait_until_settled};
+use support::{Cluster, ClusterOptions, Direction, Host, Kind, Sites, missing, run, wait_for, wait_until_settled};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::UnixListener;
 use tokio::time::{sleep, timeout};
 
-use super::bed::{Bed, assert_everywhere, command_on, head, is_ready, options, status};
+use super::bed::{Bed, assert_everywhere, command_on, head, is_ready, load_dump, options, status};
 use super::power_off;
 
 #[derive(Debug, Clone, Copy)]
@@ -19,6 +19,8 @@ enum Fault {
     Kill(Side, Kind),
     KillHost(Side),
     KillReplica(Side),
+    /// The primary or standby leader loses its own site, but not the other one.
+    Isolate(Side),
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -27,7 +29,7 @@ enum Side {
     Standby,
 }
 
-const FAULTS: [Fault; 11] = [
+const FAULTS: [Fault; 13] = [
     Fault::Cut,
     Fault::Kill(Side::Active, Kind::Agent),
     Fault::Kill(Side::Standby, Kind::Agent),
@@ -39,6 +41,8 @@ const FAULTS: [Fault; 11] = [
     Fault::KillHost(Side::Standby),
     Fault::KillReplica(Side::Active),
     Fault::KillReplica(Side::Standby),
+    Fault::Isolate(Side::Active),
+    Fault::Isolate(Side::Standby),
 ];
 
 /// Returns the words of `text` that are the same in every site switchover, joined by hyphens.
@@ -84,7 +88,26 @@ impl<'a> Roles<'a> {
             Fault::Kill(side, kind) => self.sides[side as usize].1.kill(kind),
             Fault::KillHost(side) => self.sides[side as usize].0.kill_host(&self.sides[side as usize].1.name),
             Fault::KillReplica(side) => self.sides[side as usize].0.kill_host(&self.replica(side).name),
+            Fault::Isolate(side) => {
+                let (cluster, head) = self.sides[side as usize];
+                cluster.cut_zookeeper(&head.name);
+                for peer in cluster.hosts.iter().filter(|peer| peer.name != head.name) {
+                    cluster.cut_mysql(&head.name, &peer.name, &[Direction::In, Direction::Out]);
+                }
+            }
         }
+    }
+
+    /// Holds up the appliers of one side, until the returned sessions end.
+    async fn block_appliers(&self, side: Side) -> Vec<mysql_async::Conn> {
+        let (cluster, _) = self.sides[side as usize];
+        let (_, primary) = self.sides[Side::Active as usize];
+
+        let mut locks = Vec::new();
+        for host in cluster.hosts.iter().filter(|host| host.name != primary.name) {
+            locks.push(host.hold("LOCK TABLES app.t READ").await);
+        }
+        locks
     }
 
     /// Runs `standby switchover`, and returns its exit code.
@@ -112,7 +135,7 @@ fn start_servers(cluster: &Cluster) {
 }
 
 /// Ends all faults, and follows the hints until both sites are complete. Returns the commands that this took.
-async fn recover(bed: &Bed) -> Vec<&'static str> {
+pub(super) async fn recover(bed: &Bed) -> Vec<&'static str> {
     bed.sites.heal();
     bed.sites.both().into_iter().for_each(start_processes);
     let mut commands = Vec::new();
@@ -154,6 +177,14 @@ async fn recover(bed: &Bed) -> Vec<&'static str> {
     .await;
     bed.ready().await;
     commands
+}
+
+/// Asserts that none of the `commands` of a recovery has cloned a server.
+pub(super) fn assert_no_clone(commands: &[&str]) {
+    assert!(
+        commands.iter().all(|command| *command == "verify"),
+        "the recovery needed {commands:?}"
+    );
 }
 
 fn seed() -> u64 {
@@ -363,74 +394,103 @@ async fn compare_rows(bed: &Bed) -> BTreeSet<u64> {
         .expect("the server answers")
 }
 
-/// One or two faults at a time, often during a site switchover, and in every fourth round a lost site. `LASTING=1800`
-/// runs for half an hour.
+fn chaos_options() -> ClusterOptions {
+    // `prestart` keeps a crashed primary down for this long while its successor waits for the standby.
+    options().set("*", "failover.catch_up_timeout", "10s")
+}
+
 #[test]
 #[ignore = "needs root"]
-fn chaos_on_two_sites_loses_only_what_a_forced_promotion_gives_up() {
+fn chaos_from_a_clone_loses_only_what_a_forced_promotion_gives_up() {
     run("standby_chaos", async |sandbox| {
-        // `prestart` keeps a crashed primary down for this long while its successor waits for the standby.
-        let bed = Bed::start(&sandbox, options().set("*", "failover.catch_up_timeout", "10s")).await;
-        let (mut rng, until) = (Rng::new(seed()), Instant::now() + lasting(Duration::from_secs(60)));
-        let mut given_up = BTreeSet::new();
-        recover(&bed).await;
-        for round in (1..).take_while(|_| Instant::now() < until) {
-            let roles = Roles::of(&bed).await;
-            let received = match round % 4 {
-                2 => {
-                    let blackout = Disaster::Blackout(rng.between(0, 70));
-                    let disaster =
-                        [Disaster::PowerOff, Disaster::ServersStop, blackout, Disaster::Fenced][round / 4 % 4];
-                    let faults =
-                        [Kind::Agent, Kind::Mysqld, Kind::Zookeeper].map(|kind| Fault::Kill(Side::Standby, kind));
-                    let fault = rng.percent(25).then(|| pick(&mut rng, &faults));
-                    println!("{disaster:?} and a forced promotion, with {fault:?}");
-                    Some(roles.force_promotion(disaster, fault).await)
-                }
-                _ => {
-                    inject_at_random(&roles, &mut rng).await;
-                    None
-                }
-            };
-            let since = Instant::now();
-            let commands = recover(&bed).await;
-            let has_moved = bed.sites.roles().await[0].options.name == roles.sides[1].0.options.name;
-            let lost = &compare_rows(&bed).await - &given_up;
-            println!(
-                "  recovered in {:.1?}, moved: {has_moved}, lost {}, needed {commands:?}",
-                since.elapsed(),
-                lost.len()
-            );
-            if !lost.is_empty() {
-                let received = received
-                    .filter(|_| has_moved)
-                    .expect("writes were lost without a forced promotion");
-                let writes = bed.writers.so_far().writes;
-                assert!(lost.is_disjoint(&received), "the standby has lost writes that it had");
-                assert!(
-                    lost.iter().all(|id| writes[id].host == roles.sides[0].1.name),
-                    "the new site has lost writes"
-                );
-                assert!(
-                    commands.contains(&"standby follow"),
-                    "the old site has dropped its writes unasked"
-                );
-            }
-            given_up.extend(lost);
-        }
-        let (mut written, probed) = bed.writers.stop().await;
-        probed.assert_one_writer();
-        println!(
-            "{} writes were acknowledged, and {} given up",
-            written.counts().0,
-            given_up.len()
-        );
-        written.writes.retain(|id, _| !given_up.contains(id));
-        assert_everywhere(&bed.sites, &written).await;
+        chaos(Bed::start(&sandbox, chaos_options()).await).await
     });
 }
 
+#[test]
+#[ignore = "needs root"]
+fn chaos_from_a_dump_loses_only_what_a_forced_promotion_gives_up() {
+    run("standby_chaos_dump", async |sandbox| {
+        let sites = Sites::start(&sandbox, chaos_options(), chaos_options()).await;
+        load_dump(&sites).await;
+        chaos(Bed::keeping_data(sites).await).await;
+    });
+}
+
+/// One or two faults at a time, often during a site switchover or with lagging appliers. Every sixth round loses a site,
+/// and only that may take a clone. `LASTING=1800` runs for half an hour.
+async fn chaos(bed: Bed) {
+    let (mut rng, until) = (Rng::new(seed()), Instant::now() + lasting(Duration::from_secs(30)));
+    let mut given_up = BTreeSet::new();
+    recover(&bed).await;
+    for round in (1..).take_while(|_| Instant::now() < until) {
+        let roles = Roles::of(&bed).await;
+        let received = match round % 6 {
+            2 => {
+                let blackout = Disaster::Blackout(rng.between(0, 70));
+                let disaster = [Disaster::PowerOff, Disaster::ServersStop, blackout, Disaster::Fenced][round / 6 % 4];
+                let faults = [Kind::Agent, Kind::Mysqld, Kind::Zookeeper].map(|kind| Fault::Kill(Side::Standby, kind));
+                let fault = rng.percent(25).then(|| pick(&mut rng, &faults));
+                println!("{disaster:?} and a forced promotion, with {fault:?}");
+                Some(roles.force_promotion(disaster, fault).await)
+            }
+            _ => {
+                inject_at_random(&roles, &mut rng).await;
+                None
+            }
+        };
+        let since = Instant::now();
+        let commands = recover(&bed).await;
+        let has_moved = bed.sites.roles().await[0].options.name == roles.sides[1].0.options.name;
+        let lost = &compare_rows(&bed).await - &given_up;
+        println!(
+            "  recovered in {:.1?}, moved: {has_moved}, lost {}, needed {commands:?}",
+            since.elapsed(),
+            lost.len()
+        );
+        if received.is_none() || !has_moved {
+            assert_no_clone(&commands);
+        }
+        if !lost.is_empty() {
+            let received = received
+                .filter(|_| has_moved)
+                .expect("writes were lost without a forced promotion");
+            let writes = bed.writers.so_far().writes;
+            // The old site can fail over while its servers are stopped one after another.
+            let is_on_old_site = |name: &str| roles.sides[0].0.hosts.iter().any(|host| host.name == name);
+            assert!(lost.is_disjoint(&received), "the standby has lost writes that it had");
+            assert!(
+                lost.iter().all(|id| is_on_old_site(&writes[id].host)),
+                "the new site has lost writes"
+            );
+            assert!(
+                commands.contains(&"standby follow"),
+                "the old site has dropped its writes unasked"
+            );
+        }
+        given_up.extend(lost);
+    }
+    let (mut written, probed) = bed.writers.stop().await;
+    probed.assert_one_writer();
+    println!(
+        "{} writes were acknowledged, and {} given up",
+        written.counts().0,
+        given_up.len()
+    );
+    written.writes.retain(|id, _| !given_up.contains(id));
+    assert_everywhere(&bed.sites, &written).await;
+}
+
 async fn inject_at_random(roles: &Roles<'_>, rng: &mut Rng) {
+    let mut _locks = Vec::new();
+    if rng.percent(40) {
+        let side = pick(rng, &[Side::Active, Side::Active, Side::Standby]);
+        let lag = Duration::from_millis(rng.between(1_000, 10_000));
+        println!("the appliers of {side:?} lag by {lag:?}");
+        _locks = roles.block_appliers(side).await;
+        sleep(lag).await;
+    }
+
     let switches = rng.percent(50);
     let faults: Vec<_> = (0..rng.between(1, 3))
         .map(|_| (rng.between(0, 1000), pick(rng, &FAULTS)))

@@ -3,6 +3,8 @@
 mod bed;
 mod data;
 mod faults;
+mod kept_data;
+mod lag;
 mod setup;
 mod takeover;
 

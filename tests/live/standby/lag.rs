@@ -1,0 +1,45 @@
+//! A source whose replicas lag.
+
+use std::time::Duration;
+
+use support::test_bed::LIMIT;
+use support::{Direction, run};
+use tokio::time::sleep;
+
+use super::bed::{Bed, head, options, reports};
+use super::faults::{assert_no_clone, recover};
+
+#[test]
+#[ignore = "needs root"]
+fn a_failover_of_a_source_with_lagging_replicas_needs_no_clone() {
+    run("standby_lag", async |sandbox| {
+        let bed = Bed::start(&sandbox, options()).await;
+        let east = &bed.sites.east;
+        let west = &bed.sites.west;
+
+        let mut locks = Vec::new();
+        for replica in ["db2", "db3"] {
+            locks.push(east.host(replica).hold("LOCK TABLES app.t READ").await);
+        }
+        sleep(Duration::from_secs(12)).await;
+
+        let sql = "SELECT HOST FROM performance_schema.replication_connection_configuration";
+        let upstream: String = head(west).await.value(sql).await;
+        assert_ne!(upstream, east.host("db1").address.to_string());
+        reports(west, &["s behind, because its upstream replica"]).await;
+
+        // Only the standby can still reach the primary.
+        east.cut_zookeeper("db1");
+        for replica in ["db2", "db3"] {
+            east.cut_mysql("db1", replica, &[Direction::In, Direction::Out]);
+        }
+        let has_failed_over =
+            |topology: &serde_json::Value| topology["primary"].as_str().is_some_and(|name| name != "db1");
+        east.wait_for_topology("it has failed over", LIMIT, has_failed_over)
+            .await;
+        drop(locks);
+
+        assert_no_clone(&recover(&bed).await);
+        bed.end().await;
+    });
+}
