@@ -48,6 +48,7 @@ pub(super) fn read(config: &Config, boot_id: &str, now: Moment) -> AgentState {
         promoted_epoch: term.and_then(|text| parse_promoted_epoch(&text, boot_id)),
         controller: DurableState {
             link: None,
+            standby_grace: None,
             writable_incarnation: None,
             writable_epoch: epoch.and_then(|text| parse_writable_epoch(&text, boot_id, now)),
             unmanaged: unmanaged.unwrap_or_default().lines().map(str::to_owned).collect(),

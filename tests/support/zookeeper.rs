@@ -351,6 +351,7 @@ pub fn record(name: &str, instance: &str) -> AgentRecord {
         replica_source: None,
         never_degrades: false,
         standby_grace_s: None,
+        standby_grace_end: None,
         login_denied: false,
         rotation: None,
         fingerprints: Default::default(),

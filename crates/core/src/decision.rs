@@ -10,7 +10,7 @@ use crate::model::gtid::GtidSet;
 use crate::model::link::LinkReport;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
-use crate::model::records::{Freshness, Ineligibility, IoStall, PrePromoteRecord, Report, Role};
+use crate::model::records::{Freshness, Ineligibility, IoStall, PrePromoteRecord, Report, Role, Sent};
 use crate::model::rule::Rule;
 use crate::model::time::Moment;
 use crate::model::view::LocalLease;
@@ -191,6 +191,8 @@ pub struct Decision {
     pub link: Option<LinkReport>,
     /// For how much longer this agent could enable writes, while the standby does not answer it.
     pub standby_grace: Option<Duration>,
+    /// When that time ends at the earliest, on the clock of the lease's holder.
+    pub standby_grace_end: Option<Sent>,
     /// How long commits should wait ([`crate::flow_control`]).
     pub commit_delay: Duration,
     /// Whether to record `writes_enabled` in the lease.

@@ -21,7 +21,7 @@ use super::recovery::clone::{self, Attempt};
 use super::recovery::errant::Diverged;
 use super::recovery::restart::{self, Restart};
 use super::standby::lag::SourceSamples;
-use super::standby::witness::Witness;
+use super::standby::witness::{SavedGrace, Witness};
 use super::switchover::Switchover;
 use crate::model::action::Demotion;
 use crate::model::facts::ServerFacts;
@@ -96,6 +96,9 @@ pub struct DurableState {
     /// See [`LocalState::link`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub link: Option<Link>,
+    /// Until when writes may be enabled without asking the standby.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub standby_grace: Option<SavedGrace>,
 }
 
 impl LocalState {
@@ -110,6 +113,7 @@ impl LocalState {
             unmanaged: Tracker::restore(persisted.unmanaged),
             demotion_hooks: DemotionHooks::restore(persisted.demotion),
             link: persisted.link,
+            witness: Witness::restore(persisted.standby_grace),
             ..Self::default()
         }
     }
@@ -122,6 +126,7 @@ impl LocalState {
             unmanaged: self.unmanaged.persisted(),
             demotion: self.demotion_hooks.pending.clone(),
             link: self.link.clone(),
+            standby_grace: self.witness.persisted(),
         }
     }
 

@@ -381,6 +381,7 @@ mod tests {
             leads_standby: false,
             link: None,
             standby_grace: None,
+            standby_grace_end: None,
             commit_delay: Duration::ZERO,
             want_writes_enabled: true,
             may_acknowledge: false,

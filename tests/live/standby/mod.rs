@@ -5,6 +5,7 @@ mod data;
 mod faults;
 mod kept_data;
 mod lag;
+mod grace;
 mod setup;
 mod takeover;
 
@@ -13,7 +14,7 @@ use std::time::{Duration, Instant};
 use mysql_async::prelude::Queryable;
 use serde_json::json;
 use support::test_bed::{LIMIT, epoch, says, two_leases_pass};
-use support::{Cluster, Kind, Outcome, Span, ask, missing, run, wait_for, wait_until_settled};
+use support::{Cluster, Host, Kind, Outcome, Span, ask, missing, run, wait_for, wait_until_settled};
 
 use self::bed::{Bed, command, command_on, head, options, reports};
 use super::documented;
@@ -25,6 +26,21 @@ fn power_off(cluster: &Cluster) {
         .iter()
         .chain(&cluster.members)
         .for_each(|host| host.kill_all());
+}
+
+/// Makes the `agent.json` of a stopped agent date from an earlier boot. The test's hosts share one kernel.
+fn simulate_reboot(host: &Host) {
+    let script = r#"for file in "$0"/agent.json "$1"/run/*agent.json.pending; do
+        [ ! -e "$file" ] || sed -i "s/$(cat /proc/sys/kernel/random/boot_id)/earlier/g" "$file"
+    done"#;
+    let state_dir = host.state_directory();
+    host.run(&[
+        "sh",
+        "-c",
+        script,
+        &state_dir.to_string_lossy(),
+        &host.folder.to_string_lossy(),
+    ]);
 }
 
 async fn power_on(cluster: &Cluster) {
@@ -203,9 +219,10 @@ fn a_lost_site_returns_read_only_and_becomes_the_standby() {
         let refused = command(west, "standby promote --allow-data-loss").await.expect_code(5);
         assert!(refused.stderr.contains("the source is writable"), "{refused:?}");
 
-        // Without an answer, a site that was down needs an override even if nothing was promoted.
+        // Without an answer, a site that has rebooted needs an override even if nothing was promoted.
         bed.sites.cut();
         power_off(east);
+        east.hosts.iter().for_each(|host| simulate_reboot(host));
         power_on(east).await;
         reports(
             east,

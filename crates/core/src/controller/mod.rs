@@ -359,6 +359,7 @@ impl Controller {
                 .link()
                 .and_then(|link| standby::report::of_holder(ctx, link, current_lag(ctx, lag))),
             standby_grace: self.local.witness.grace_left(ctx),
+            standby_grace_end: self.local.witness.end_for_holder(ctx),
             suspects,
             outcome,
         }

@@ -67,6 +67,7 @@ pub fn agent_record(
         standby_grace_s: decision
             .and_then(|decision| decision.standby_grace)
             .map(|left| left.as_secs()),
+        standby_grace_end: decision.and_then(|decision| decision.standby_grace_end.clone()),
     }
 }
 

@@ -13,4 +13,4 @@ pub(crate) mod seed;
 pub mod sides;
 pub mod trust;
 pub mod upstream;
-pub(crate) mod witness;
+pub mod witness;

@@ -2,17 +2,22 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::context::Context;
 use crate::decision::{Checked, Outcome};
 use crate::model::link::Link;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
-use crate::model::records::Role;
+use crate::model::records::{Role, Sent};
 use crate::model::remote::RemoteView;
 use crate::model::time::Moment;
 
 /// How long the standby's answer stays valid.
 const ANSWER_LIFETIME: Duration = Duration::from_secs(3);
+
+/// How often the end of the grace period is persisted within one such period. That is every 5 s by default.
+const SAVES_PER_GRACE_PERIOD: u32 = 12;
 
 /// Tracks the grace period after this cluster's last write, in which it may enable writes without asking its standby.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -25,6 +30,21 @@ pub(crate) struct Witness {
     last_growth: Option<Moment>,
     /// When it was seen to grow before that.
     previous_growth: Option<Moment>,
+    /// The end of the grace period according to the previous agent process or another member.
+    inherited_end: Option<Moment>,
+    /// What the next agent process will know.
+    saved: Option<SavedGrace>,
+    /// When this process last updated `saved`.
+    saved_at: Option<Moment>,
+}
+
+/// The end of the grace period, as stored in `agent.json`. An outdated one is too early, and therefore safe.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedGrace {
+    /// The boot to whose clock `end` refers.
+    boot_id: String,
+    /// A [`Moment`], in nanoseconds.
+    end: u64,
 }
 
 /// The size of the lease's watermark. Within an epoch, only a heartbeat makes it grow.
@@ -35,8 +55,82 @@ struct WatermarkSize {
 }
 
 impl Witness {
-    /// Moves the start of the grace period forward, as far as the lease, the local server and the link justify.
+    /// Resumes from the result of [`Self::persisted`].
+    pub(crate) fn restore(saved: Option<SavedGrace>) -> Self {
+        Self {
+            saved,
+            ..Self::default()
+        }
+    }
+
+    /// Returns what must survive an agent restart.
+    pub(crate) fn persisted(&self) -> Option<SavedGrace> {
+        self.saved.clone()
+    }
+
+    /// Updates the grace period from the latest observations.
     pub(crate) fn observe(&mut self, ctx: &Context<'_>) {
+        self.observe_writes(ctx);
+
+        let Some(link) = ctx.link().filter(|link| link.remote.is_cluster()) else {
+            return;
+        };
+
+        // A restarted agent would not know that the standby was promoted, unless `topology` has recorded it by then.
+        if !link.standby && !ctx.is_active_side() {
+            *self = Self::default();
+            return;
+        }
+
+        self.inherit(ctx, link);
+        self.save(ctx, link);
+    }
+
+    /// Adopts the latest end of the grace period that was persisted in this boot, or that a member has published for
+    /// this process ([`Self::end_for_holder`]).
+    fn inherit(&mut self, ctx: &Context<'_>, link: &Link) {
+        let config = &ctx.view.config;
+        let latest_possible = ctx.now + link.grace();
+
+        // Only a wall clock could tell how long a reboot took, and that clock can step back.
+        self.saved
+            .take_if(|saved| saved.boot_id != config.boot_id || Moment(saved.end) > latest_possible);
+        if let Some(saved) = &self.saved {
+            self.inherited_end = self.inherited_end.max(Some(Moment(saved.end)));
+        }
+
+        for agent in ctx.view.snapshot.agents.values() {
+            if let Some(end) = &agent.record.standby_grace_end
+                && end.instance == config.instance
+                && end.at() <= latest_possible
+            {
+                self.inherited_end = self.inherited_end.max(Some(end.at()));
+            }
+        }
+    }
+
+    /// Updates the persisted end of the grace period, unless that was done recently. Each update syncs a file.
+    fn save(&mut self, ctx: &Context<'_>, link: &Link) {
+        let Some(Moment(end)) = self.end(link) else { return };
+
+        let interval = link.grace() / SAVES_PER_GRACE_PERIOD;
+        let is_due = self.saved_at.is_none_or(|saved_at| ctx.now >= saved_at + interval);
+        let has_moved = self.saved.as_ref().is_none_or(|saved| saved.end < end);
+        if is_due && has_moved {
+            let boot_id = ctx.view.config.boot_id.clone();
+            self.saved = Some(SavedGrace { boot_id, end });
+            self.saved_at = Some(ctx.now);
+        }
+    }
+
+    /// Returns when the grace period ends, or `None` if no write is known.
+    fn end(&self, link: &Link) -> Option<Moment> {
+        let observed_end = self.writable_at.map(|writable_at| writable_at + link.grace());
+        observed_end.max(self.inherited_end)
+    }
+
+    /// Moves the start of the grace period forward, as far as the lease, the local server and the link justify.
+    fn observe_writes(&mut self, ctx: &Context<'_>) {
         let is_connected = ctx.connected().is_some();
         if is_connected && let Some(lease) = ctx.lease_node() {
             let size = WatermarkSize {
@@ -98,10 +192,25 @@ impl Witness {
             return Some(Duration::ZERO);
         }
 
-        match self.writable_at {
-            Some(writable_at) => Some((writable_at + link.grace()).until(ctx.now)),
+        match self.end(link) {
+            Some(end) => Some(end.until(ctx.now)),
             None => Some(Duration::ZERO),
         }
+    }
+
+    /// Returns the end of our grace period on the clock of the lease's holder, whose host may have rebooted. `None` if
+    /// the period is over or does not apply.
+    ///
+    /// The time left now is added to the timestamp of a past renewal. No delay of that renewal or of our report can
+    /// therefore extend the period.
+    pub(crate) fn end_for_holder(&self, ctx: &Context<'_>) -> Option<Sent> {
+        let left = self.grace_left(ctx)?;
+        let renewal = ctx.lease_node()?.record.sent.as_ref()?;
+        if left.is_zero() || renewal.instance == ctx.view.config.instance {
+            return None;
+        }
+
+        Some(Sent::new(&renewal.instance, renewal.at() + left))
     }
 
     /// Checks that the other side has not taken over.

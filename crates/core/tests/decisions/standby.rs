@@ -7,12 +7,12 @@ use mysql_ha_core::context::Context;
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::link::{GtidReset, Link, Remote};
 use mysql_ha_core::model::reason::Reason;
-use mysql_ha_core::model::records::{DurabilityMode, Progress, SwitchoverRequest};
+use mysql_ha_core::model::records::{DurabilityMode, Progress, Sent, SwitchoverRequest};
 use mysql_ha_core::model::remote::{RemoteServer, RemoteView};
 use mysql_ha_core::model::results::HookRun;
 use mysql_ha_core::model::rule::Rule;
 use mysql_ha_core::model::snapshot::Node;
-use mysql_ha_core::model::time::Wall;
+use mysql_ha_core::model::time::{Moment, Wall};
 use mysql_ha_core::readiness::{self, Readiness};
 use mysql_ha_core::report::agent_record::agent_record;
 use mysql_ha_core::standby::sides;
@@ -206,6 +206,66 @@ fn a_site_must_ask_a_minute_after_its_last_known_write() {
         grace_after(&mut world, 0, |w| w.topology().link.as_mut().unwrap().overridden = true),
         None
     );
+}
+
+/// Like [`apart`], with 58 s of the grace period left.
+fn apart_after_writes() -> World {
+    let mut world = apart();
+    for _ in 0..4 {
+        grace_after(&mut world, 1, heartbeat);
+    }
+    world
+}
+
+#[test]
+fn the_grace_period_survives_restarts_but_no_reboot() {
+    let mut world = apart_after_writes();
+    assert_eq!(grace_after(&mut world, 8, World::restart_agent), Some(50));
+
+    let mut rebooted = world.clone().with(|w| w.view.config.boot_id = "another".into());
+    assert_eq!(grace_after(&mut rebooted, 0, World::restart_agent), Some(0));
+
+    assert_eq!(grace_after(&mut world, 49, World::restart_agent), Some(1));
+    assert_eq!(grace_after(&mut world, 1, World::restart_agent), Some(0));
+}
+
+#[test]
+fn the_grace_period_is_not_persisted_with_every_heartbeat() {
+    let mut world = apart_after_writes();
+    let saved = world.controller.persisted().standby_grace;
+    for _ in 0..4 {
+        grace_after(&mut world, 1, heartbeat);
+        assert_eq!(world.controller.persisted().standby_grace, saved);
+    }
+
+    assert_eq!(grace_after(&mut world, 1, |_| {}), Some(57));
+    assert_eq!(grace_after(&mut world, 0, World::restart_agent), Some(57));
+}
+
+#[test]
+fn a_superseded_site_has_no_grace_period_after_a_restart() {
+    let mut world = apart_after_writes();
+    grace_after(&mut world, 0, |w| sees(w, link(2, false)));
+
+    world.view.server.remote = RemoteView::default();
+    assert_eq!(grace_after(&mut world, 1, World::restart_agent), Some(0));
+}
+
+#[test]
+fn a_late_report_of_a_member_does_not_extend_the_grace_period() {
+    let renewed_at = Moment(NOW.0 * 2);
+    let mut member = apart_after_writes();
+    member.lease().sent = Some(Sent::new("holder", renewed_at));
+    let end = member.step().standby_grace_end;
+
+    for (instance, delay, left) in [("holder", 1, 57), ("holder", 58, 0), ("its successor", 1, 0)] {
+        let mut world = apart();
+        world.now = renewed_at;
+        world.view.config.instance = instance.into();
+        let report = &mut world.view.snapshot.agents.get_mut("db3").unwrap().record;
+        report.standby_grace_end.clone_from(&end);
+        assert_eq!(grace_after(&mut world, delay, |_| {}), Some(left), "{instance}");
+    }
 }
 
 #[test]

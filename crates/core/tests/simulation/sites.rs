@@ -569,6 +569,23 @@ fn a_failover_needs_no_standby() {
 }
 
 #[test]
+fn restarted_agents_ask_the_standby_only_after_the_grace_period() {
+    for (downtime, is_writable) in [(200, true), (GRACE + 500, false)] {
+        Sites::script(|it| {
+            it.cut_until = u64::MAX;
+            it.run_for(1_000);
+            (0..3).for_each(|i| it.sites[0].crash_agent(i));
+            it.sites[0].crash_mysqld(0);
+            it.run_for(downtime);
+            (0..3).for_each(|i| it.sites[0].restart_agent(i));
+            it.run_for(GRACE);
+            assert!(it.t() < FAULTS_END);
+            assert_eq!(it.sites[0].has_writer(), is_writable);
+        });
+    }
+}
+
+#[test]
 fn a_forced_promotion_does_not_wait_for_a_source_that_has_seen_it() {
     Sites::script(|it| {
         it.sites[0].stop_mysqlds(u64::MAX);

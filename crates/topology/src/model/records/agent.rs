@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::durability::DurabilitySettings;
+use super::lease::Sent;
 use super::serde_helpers::is_false;
 use super::server::ServerRecord;
 use crate::model::link::LinkReport;
@@ -109,6 +110,9 @@ pub struct AgentRecord {
     /// For how many more seconds this agent could enable writes. Set only while the standby does not answer it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby_grace_s: Option<u64>,
+    /// When that time ends at the earliest, on the clock of the agent process that holds the lease.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby_grace_end: Option<Sent>,
 }
 
 /// A server's role according to its own agent.

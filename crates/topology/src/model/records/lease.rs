@@ -93,4 +93,10 @@ impl Sent {
             at_us: at.0 / 1000,
         }
     }
+
+    /// Returns the time on that process's clock.
+    #[must_use]
+    pub fn at(&self) -> Moment {
+        Moment(self.at_us.saturating_mul(1000))
+    }
 }
