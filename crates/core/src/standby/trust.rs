@@ -212,18 +212,19 @@ pub(crate) fn unproven_upstream(ctx: &Context<'_>, final_set: &GtidSet) -> Optio
         })
 }
 
-/// Returns why the report on a running upstream does not prove that it has passed on `final_set`. `None` if it does, or
-/// if that server is down.
+/// Returns why the report on an upstream does not prove that it has passed on `final_set`. `None` if it does, or
+/// if that server is down and has no known defect.
 fn why_report_is_no_proof(report: &UpstreamReport<'_>, final_set: &GtidSet) -> Option<String> {
     let agent = &report.agent.record;
     let name = &agent.name;
     let server = agent.server.as_ref()?;
-    if !server.healthy {
-        return None;
-    }
 
     if let Some(defect) = upstream_replicas::defect(report.topology, agent) {
         return Some(format!("{name}, the standby's upstream replica, {defect}"));
+    }
+
+    if !server.healthy {
+        return None;
     }
 
     // A defect shows only in a report that covers those transactions.
