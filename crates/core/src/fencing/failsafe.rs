@@ -300,6 +300,7 @@ fn may_start_io_thread(action: &Action) -> bool {
         action.kind(),
         MysqlKind::Replicate
             | MysqlKind::ReplicateFromTarget
+            | MysqlKind::FollowSource
             | MysqlKind::Fetch
             | MysqlKind::Acknowledge
             | MysqlKind::EnableWrites
