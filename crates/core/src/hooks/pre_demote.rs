@@ -77,12 +77,17 @@ fn run_for<'a>(run: Option<&'a HookRun>, demotion: &Demotion) -> Option<&'a Hook
     run.filter(|run| run.occasion == demotion.attempt)
 }
 
-/// Returns whether the switchover has succeeded: its target is the primary, or this cluster has become a standby.
+/// Returns whether the switchover has succeeded: its target is the primary, or the other site has the writes.
 fn has_completed(ctx: &Context<'_>, demotion: &Demotion) -> bool {
     let Some(node) = ctx.topology() else { return false };
     let topology = &node.record;
 
-    let has_moved = topology.primary.as_ref() == Some(&demotion.to) || topology.standby().is_some();
+    // A standby has switchovers between its members too, and `reason` may be left from an earlier one.
+    let has_moved = if topology.members.contains_key(&demotion.to) {
+        topology.primary.as_ref() == Some(&demotion.to)
+    } else {
+        topology.standby().is_some()
+    };
     has_moved && topology.reason == Reason::Switchover
 }
 

@@ -226,6 +226,18 @@ fn switchover_aborted_runs_after_a_restart_or_without_zookeeper() {
 }
 
 #[test]
+fn switchover_aborted_runs_in_a_standby_that_has_switched_over_before() {
+    let (attempt, _, aborted) = in_pre_demote();
+    let mut world = crate::standby::leader();
+    world.topology().reason = Reason::Switchover;
+    world.restart_with(|state| state.demotion = attempt.controller.persisted().demotion);
+    assert_eq!(start_hook(&mut world), None);
+
+    world.wait(ms(10_000));
+    assert_eq!(start_hook(&mut world), Some(aborted));
+}
+
+#[test]
 fn switchover_aborted_waits_for_the_outcome_of_a_handover() {
     let (mut world, _, aborted) = in_pre_demote();
     world.restart_with(|_| {});
