@@ -306,7 +306,7 @@ async fn choose_data(
         follow::check_gtid_reset(&sides, topology)?;
     }
 
-    let can_become_leader = allows_promotion(agent) && own.pause.present().is_none();
+    let can_become_leader = allows_promotion(agent) && !own.has_pause_request();
     if data == Data::Replace && !can_become_leader {
         let hint = "end a pause, or use a host that can be promoted";
         return Err(

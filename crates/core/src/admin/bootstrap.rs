@@ -110,7 +110,7 @@ fn check_promotable(
     if candidate.mode == Mode::Observe {
         return Err("failover.mode is observe, so this agent cannot promote its server".into());
     }
-    if candidate.priority == 0 || candidate_agent.manually_fenced || snapshot.pause.present().is_some() {
+    if candidate.priority == 0 || candidate_agent.manually_fenced || snapshot.has_pause_request() {
         return Err(Message::new(
             "this server cannot be promoted: failover.priority is 0, the server is manually fenced, or failover is \
              paused",

@@ -199,7 +199,7 @@ pub fn check_policy(node: &NodeConfig, snapshot: &ClusterSnapshot) -> Result<(),
     if findings::topology(snapshot)?.standby().is_some() {
         return Err(Message::new("this cluster is a standby").with_hint("restore its source"));
     }
-    if snapshot.pause.present().is_some() {
+    if snapshot.has_pause_request() {
         return Err(Message::new("failover is paused").with_hint("mysql-ha-agent resume"));
     }
 

@@ -246,7 +246,7 @@ fn member_to_evict<'a>(
     let silent = durability.sync.iter().filter(|name| is_silent(ctx, durability, name));
     ctx.track(&mut state.silent, silent);
 
-    let is_paused = policy::paused_lease(ctx) || ctx.view.snapshot.pause.present().is_some();
+    let is_paused = policy::paused_lease(ctx) || ctx.view.snapshot.has_pause_request();
     if !durability.is_enforced() || is_paused {
         return None;
     }

@@ -225,9 +225,7 @@ pub fn rejoin_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<M
         return Some("a switchover is in progress".into());
     }
 
-    let pause = &ctx.view.snapshot.pause;
-    let is_paused = pause.present().is_some() || pause.is_unreadable();
-    if is_paused && !pending.manual {
+    if ctx.view.snapshot.has_pause_request() && !pending.manual {
         return Some("failover is paused".into());
     }
 

@@ -79,6 +79,12 @@ impl ClusterSnapshot {
         topology.last_writer.as_deref()
     }
 
+    /// Returns whether `control/pause` exists. An unreadable record counts, because its pause may be in effect.
+    #[must_use]
+    pub fn has_pause_request(&self) -> bool {
+        !matches!(self.pause, Node::Absent)
+    }
+
     /// Returns a member's maintenance, which may be an orderly shutdown.
     #[must_use]
     pub fn maintenance_of(&self, name: &str) -> Option<&Maintenance> {
