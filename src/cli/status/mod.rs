@@ -44,7 +44,8 @@ fn add_summary(page: &mut Page<'_>, status: &Status) {
     page.add(Level::Normal, &headline(status));
 
     if let Some(link) = &status.link {
-        let line = format!("{}: {}", link.sides(), link.details().join(", "));
+        let [lag, readiness] = link.details();
+        let line = format!("{}: {lag}, {readiness}", link.sides());
         page.add(Level::of_link(link), &line);
     }
 

@@ -210,11 +210,17 @@ fn data_tile(members: &[MemberStatus]) -> Tile {
 }
 
 fn link_tile(link: &LinkStatus) -> Tile {
+    let mut details = Vec::new();
+    for message in link.details() {
+        details.push(message.text().to_owned());
+        details.extend(message.hints().iter().map(|hint| format!("hint: {hint}")));
+    }
+
     Tile {
         title: "Standby",
         level: Level::of_link(link),
         value: link.sides(),
-        details: link.details().into(),
+        details,
     }
 }
 

@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use crate::model::link::{LinkReport, Remote};
+use crate::model::message::Message;
 use crate::model::snapshot::ClusterSnapshot;
 
 /// A link between two sites, as one of them sees it.
@@ -56,19 +57,19 @@ impl LinkStatus {
     }
 
     /// Describes the lag, and whether a site switchover would succeed.
-    pub fn details(&self) -> [String; 2] {
+    pub fn details(&self) -> [Message; 2] {
         let lag = match self.report.lag_ms {
             Some(ms) => format!("lag {:.1} s", ms as f64 / 1000.0),
             None => "lag unknown".to_owned(),
         };
 
         let readiness = match &self.report.obstacle {
-            None => "site switchover ready".to_owned(),
+            None => "site switchover ready".into(),
             // The status already lists the link's problem.
-            Some(_) if self.report.problem.is_some() => "site switchover NOT READY".to_owned(),
-            Some(why) => format!("site switchover NOT READY: {why}"),
+            Some(_) if self.report.problem.is_some() => "site switchover NOT READY".into(),
+            Some(why) => why.clone().context("site switchover NOT READY"),
         };
-        [lag, readiness]
+        [lag.into(), readiness]
     }
 }
 
