@@ -520,6 +520,9 @@ pub struct Route {
     /// The certificate that clients see with `keep_sessions`.
     pub tls: KeyPair,
     pub standby: RouteStandby,
+    /// Whether the standby serves reads while the active cluster serves none.
+    #[serde(deserialize_with = "value::flag")]
+    pub standby_reads: bool,
 }
 
 /// The cluster at the other site. The router uses whichever of the two is active.

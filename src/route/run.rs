@@ -160,6 +160,9 @@ fn watch_options(config: &Config) -> WatchOptions {
         };
         options = options.standby(cluster, &connect_string(&standby.zookeeper));
     }
+    if config.route.standby_reads {
+        options = options.with_standby_reads();
+    }
 
     if let Some(auth) = zookeeper.auth() {
         options = options.user(&auth.user, auth.password.reveal());

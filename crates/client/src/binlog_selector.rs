@@ -76,6 +76,11 @@ fn qualifies(snapshot: &Snapshot, name: &str) -> bool {
     let Some(topology) = snapshot.last.as_ref().map(|last| &last.topology) else {
         return false;
     };
+    // A stream does not follow the reads to the other site.
+    if topology.standby().is_none() && snapshot.standby_members.contains(name) {
+        return false;
+    }
+
     let is_replica = |name: &String| snapshot.state(name).is_readable() && topology.writer() != Some(name);
     let name = name.to_owned();
 

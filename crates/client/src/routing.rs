@@ -241,7 +241,12 @@ impl DsSelector for SingleServer {
         let mut all = among.iter().copied();
         let single = match self {
             Self::Named(name) => all.find(|server| server.name() == name),
-            Self::Replica(number) => all.filter(|server| !is_primary(*server)).nth(number - 1),
+            Self::Replica(number) => {
+                // A standby's members must not change the numbers of the active cluster's.
+                let only_standby = among.iter().all(|server| server.is_standby());
+                all.filter(|server| !is_primary(*server) && (only_standby || !server.is_standby()))
+                    .nth(number - 1)
+            }
         };
         single.filter(|server| server.is_readable())
     }

@@ -158,9 +158,15 @@ impl Search<'_> {
 
         let attempt = timeout(limit, open(server.address.clone()));
         let opened = tokio::select! {
-            opened = self.suspect_if_slow(origin.source.member(), attempt) => opened,
+            opened = self.suspect_if_slow(origin.source.member(), &server.address, attempt) => opened,
             () = origin.unusable() => return Attempt::ServerLost,
         };
+
+        match &opened {
+            Ok(Ok(_)) => self.watcher.reachability().record_success(&server.address),
+            Ok(Err(Mysql::Io(_))) | Err(_) => self.watcher.reachability().record_failure(&server.address),
+            Ok(Err(_)) => {}
+        }
 
         match opened {
             Ok(Ok(opened)) if origin.is_good() => Attempt::Connected(opened, origin),
@@ -177,13 +183,14 @@ impl Search<'_> {
 
     /// Awaits `attempt`, and marks the server suspect if it is slow. Otherwise a caller that gives up early would
     /// record nothing, and the next caller would pick the same server.
-    async fn suspect_if_slow<T>(&self, name: &str, attempt: impl Future<Output = T>) -> T {
+    async fn suspect_if_slow<T>(&self, name: &str, address: &str, attempt: impl Future<Output = T>) -> T {
         let mut attempt = pin!(attempt);
         if let Ok(result) = timeout(SUSPECT_AFTER, &mut attempt).await {
             return result;
         }
 
         self.suspects.record_attempt(name, Some(&timeout_error()));
+        self.watcher.reachability().record_failure(address);
         attempt.await
     }
 }

@@ -84,7 +84,8 @@ pub struct ReadingDsSelector {
 }
 
 impl ReadingDsSelector {
-    /// Selects only replicas that lag by at most `bound`.
+    /// Selects only replicas that lag by at most `bound`. If reads have fallen back to a
+    /// [standby](super::WatchOptions::with_standby_reads), the lag counts from its most current member.
     #[must_use]
     pub fn within(self, bound: Duration) -> Self {
         Self {
@@ -107,7 +108,7 @@ impl ReadingDsSelector {
         let readable = among.iter().copied().filter(|server| server.is_readable());
         let replicas: Vec<_> = readable
             .clone()
-            .filter(|server| !is_primary(*server) && self.is_within_bound(*server))
+            .filter(|server| !is_primary(*server) && self.is_within_bound(*server, among))
             .collect();
 
         if replicas.is_empty() && self.or_primary {
@@ -117,9 +118,18 @@ impl ReadingDsSelector {
     }
 
     /// Whether the lag of `server` is acceptable. Unknown lag exceeds any bound.
-    fn is_within_bound(&self, server: &dyn StateDataSource) -> bool {
+    fn is_within_bound(&self, server: &dyn StateDataSource, among: &[&dyn StateDataSource]) -> bool {
         let Some(bound) = self.bound else { return true };
-        server.lag().is_some_and(|lag| lag <= bound)
+        if !server.is_standby() {
+            return server.lag().is_some_and(|lag| lag <= bound);
+        }
+
+        // Without a source, the lag of a whole standby grows for ever, or is unknown.
+        let readable = among.iter().filter(|other| other.is_readable());
+        let Some(least) = readable.filter_map(|other| other.lag()).min() else {
+            return true;
+        };
+        server.lag().is_some_and(|lag| lag.saturating_sub(least) <= bound)
     }
 }
 

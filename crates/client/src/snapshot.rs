@@ -1,6 +1,6 @@
 //! The client's snapshot of the cluster, and how a new `topology` updates it. Uses no clock or I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
@@ -91,6 +91,8 @@ pub(super) struct Snapshot {
     /// The `topology` it was built from.
     pub(super) last: Option<LastTopology>,
     pub(super) servers: BTreeMap<String, Server>,
+    /// The servers that belong to the standby, if reads may fall back to it.
+    pub(super) standby_members: BTreeSet<String>,
 }
 
 /// One server in a [`Snapshot`].
@@ -197,6 +199,7 @@ impl Snapshot {
                 topology: topology.clone(),
             }),
             servers,
+            standby_members: BTreeSet::new(),
         };
         (snapshot, events)
     }

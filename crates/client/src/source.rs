@@ -130,6 +130,11 @@ pub trait StateDataSource: NamedDataSource {
     fn is_draining(&self) -> bool {
         false
     }
+
+    /// Whether it belongs to a standby that reads may fall back to ([`super::WatchOptions::with_standby_reads`]).
+    fn is_standby(&self) -> bool {
+        false
+    }
 }
 
 impl ZkStateDataSource {
@@ -199,6 +204,10 @@ impl StateDataSource for ZkStateDataSource {
 
     fn is_draining(&self) -> bool {
         self.watcher().snapshot().borrow().is_draining(self.name())
+    }
+
+    fn is_standby(&self) -> bool {
+        self.watcher().snapshot().borrow().standby_members.contains(self.name())
     }
 }
 

@@ -22,6 +22,10 @@ pub struct WatchOptions {
     session: Options,
     /// The name and the ZooKeeper hosts of the cluster at the other site.
     standby: Option<(String, Vec<String>)>,
+    /// Whether the standby serves reads while the active site serves none.
+    pub(super) standby_reads: bool,
+    /// What a probe sends before it waits for a server's greeting.
+    pub(super) proxy_header: Vec<u8>,
     /// Whether replica lag is tracked.
     pub(super) lag: bool,
     /// The cached topology and its age.
@@ -44,6 +48,8 @@ impl WatchOptions {
             tree: Tree::new("/mysql-ha", cluster),
             session,
             standby: None,
+            standby_reads: false,
+            proxy_header: Vec::new(),
             lag: false,
             cached: None,
         }
@@ -66,6 +72,23 @@ impl WatchOptions {
             standby: Some((cluster.to_owned(), split_hosts(hosts))),
             ..self
         }
+    }
+
+    /// Makes the standby's members readable while no readable server of the active cluster answers. Their data may be
+    /// of any age. Connections for writes are not affected. Implies [`WatchOptions::with_lag`].
+    #[must_use]
+    pub fn with_standby_reads(self) -> Self {
+        Self {
+            standby_reads: true,
+            ..self.with_lag()
+        }
+    }
+
+    /// Sets the PROXY protocol header that the servers expect from this host. For the router.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn proxy_header(self, proxy_header: Vec<u8>) -> Self {
+        Self { proxy_header, ..self }
     }
 
     /// Sets digest credentials for one of `zookeeper.auth.readers`. Needed if `topology` is not world-readable.

@@ -1,6 +1,6 @@
 //! Watches `topology` and notifies the data sources.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Weak};
 use std::time::{Duration, Instant};
@@ -22,8 +22,10 @@ use tracing::{info, warn};
 
 use super::lag::Lag;
 use super::listener::{DsChangeEvent, locked};
+use super::reachability::Reachability;
 use super::sites;
 use super::snapshot::{LastTopology, Snapshot, Stamp, Verdict, compare_versions};
+use super::standby_reads::{KnownSite, SiteHealth, StandbyReads};
 use super::watch_options::WatchOptions;
 
 /// The minimum time between refreshes, so that a burst of rejected writes is coalesced.
@@ -61,6 +63,7 @@ struct Shared {
     connectivity: Arc<RwLock<Connectivity>>,
     sinks: Arc<Sinks>,
     refresh_requested: Arc<Notify>,
+    reachability: Arc<Reachability>,
     runtime: Handle,
 }
 
@@ -119,6 +122,7 @@ impl ZkWatcher {
         let connectivity = Arc::new(RwLock::new(sites[sites::OWN].state.clone()));
         let sinks = Arc::new(Sinks::default());
         let refresh_requested = Arc::new(Notify::new());
+        let reachability = Arc::new(Reachability::new(options.proxy_header.clone()));
 
         let task = WatchTask {
             sites,
@@ -126,6 +130,11 @@ impl ZkWatcher {
             connectivity: Arc::clone(&connectivity),
             sinks: Arc::clone(&sinks),
             refresh_requested: Arc::clone(&refresh_requested),
+            reachability: Arc::clone(&reachability),
+            standby_reads: options
+                .standby_reads
+                .then(|| StandbyReads::new(Arc::clone(&reachability))),
+            is_starting: true,
         };
         tokio::spawn(task.run());
 
@@ -137,6 +146,7 @@ impl ZkWatcher {
             connectivity,
             sinks,
             refresh_requested,
+            reachability,
             runtime: Handle::current(),
         }))
     }
@@ -244,6 +254,11 @@ impl ZkWatcher {
         snapshot
     }
 
+    /// Returns where to report connection attempts. It ignores them unless reads may fall back to a standby.
+    pub(super) fn reachability(&self) -> &Reachability {
+        &self.0.reachability
+    }
+
     pub(super) fn runtime(&self) -> &Handle {
         &self.0.runtime
     }
@@ -279,6 +294,11 @@ struct WatchTask {
     connectivity: Arc<RwLock<Connectivity>>,
     sinks: Arc<Sinks>,
     refresh_requested: Arc<Notify>,
+    reachability: Arc<Reachability>,
+    /// Present if reads may fall back to the standby.
+    standby_reads: Option<StandbyReads>,
+    /// Whether [`STARTUP_TIMEOUT`] has yet to pass.
+    is_starting: bool,
 }
 
 impl WatchTask {
@@ -289,7 +309,6 @@ impl WatchTask {
 
         loop {
             let is_refreshing = refresh.as_ref().is_some_and(|task| !task.is_finished());
-            let has_cached = self.sites.iter().any(|site| site.cached.is_some());
             let needs_reread = self.sites.iter().any(|site| site.rejected.is_some());
 
             tokio::select! {
@@ -298,11 +317,13 @@ impl WatchTask {
                     Some(site) => self.sites[site].process(),
                     None => return,
                 },
-                () = sleep_until(startup_deadline), if has_cached => {
+                () = sleep_until(startup_deadline), if self.is_starting => {
+                    self.is_starting = false;
                     for site in &mut self.sites {
                         site.use_cached();
                     }
                 }
+                () = self.reachability.changed() => {}
                 () = self.refresh_requested.notified(), if !is_refreshing => refresh = Some(self.spawn_refresh()),
                 // Wake up to see whether the refresh has finished, or to read a rejected `topology` again.
                 () = sleep(MIN_REFRESH_INTERVAL), if is_refreshing || needs_reread => {
@@ -328,27 +349,45 @@ impl WatchTask {
 
     /// Publishes a new snapshot if the `topology` to use has changed. That wakes waiting callers. Then notifies the
     /// listeners.
-    fn publish(&self) {
+    fn publish(&mut self) {
         let topologies: Vec<_> = self.sites.iter().map(Site::topology).collect();
         let chosen = sites::choose(self.current_site(), &topologies).unwrap_or(sites::OWN);
         let state = &self.sites[chosen].state;
+        let other = self.sites.iter().find(|site| site.state.site != chosen);
+
+        let mut connectivity = state.clone();
+        if self.standby_reads.is_some()
+            && let Some(other) = other
+        {
+            connectivity.lags.extend(other.state.lags.clone());
+        }
 
         // Do this first: a listener that persists the new `topology` checks its age.
-        *self.connectivity.write().unwrap_or_else(PoisonError::into_inner) = state.clone();
+        *self.connectivity.write().unwrap_or_else(PoisonError::into_inner) = connectivity;
 
         let Some(LastTopology { stamp, topology }) = &state.last else {
             return;
         };
-        let merged = LastTopology {
+        let mut merged = LastTopology {
             stamp: *stamp,
             topology: sites::merged(chosen, topology, &topologies),
         };
-        let is_unchanged = self.snapshot.borrow().last.as_ref() == Some(&merged);
-        if is_unchanged {
+
+        let mut standby_members = BTreeSet::new();
+        if let Some(reads) = &mut self.standby_reads
+            && let Some(site) = self.sites[chosen].known()
+        {
+            let awaits_other = self.is_starting && other.is_some();
+            standby_members = reads.apply(&mut merged.topology, site, other.and_then(Site::known), awaits_other);
+        }
+
+        let current = Arc::clone(&self.snapshot.borrow());
+        if current.last.as_ref() == Some(&merged) && current.standby_members == standby_members {
             return;
         }
 
-        let (snapshot, changes) = self.snapshot.borrow().next(merged.stamp, &merged.topology);
+        let (mut snapshot, changes) = current.next(merged.stamp, &merged.topology);
+        snapshot.standby_members = standby_members;
         info!(cluster = topology.cluster, topology = %snapshot, "the topology has changed");
         self.snapshot.send_replace(Arc::new(snapshot));
 
@@ -381,6 +420,7 @@ struct Site {
     viewer: Viewer,
     view: watch::Receiver<Arc<ClusterSnapshot>>,
     state: Connectivity,
+    health: SiteHealth,
     /// The cached topology and its age. Cleared once it is used or `topology` has been read.
     cached: Option<(LastTopology, Duration)>,
     rejected: Option<Rejected>,
@@ -422,6 +462,7 @@ impl Site {
             view: viewer.view(),
             viewer,
             state,
+            health: SiteHealth::default(),
             cached,
             rejected: None,
         }
@@ -436,6 +477,15 @@ impl Site {
 
         let (cached, _age) = self.cached.as_ref()?;
         Some(&cached.topology)
+    }
+
+    /// Returns the site with its last accepted `topology`, if it has one.
+    fn known(&self) -> Option<KnownSite<'_>> {
+        Some(KnownSite {
+            index: self.state.site,
+            topology: &self.state.last.as_ref()?.topology,
+            health: self.health,
+        })
     }
 
     /// Starts using the cached topology, if there still is one.
@@ -455,6 +505,7 @@ impl Site {
         let cluster = Arc::clone(&self.view.borrow_and_update());
         self.update_connectivity(&cluster);
         self.update_replication_progress(&cluster);
+        self.health.observe(&cluster);
 
         if !cluster.is_usable() {
             // End any drain. The primary may stay writable throughout the outage, and clients would otherwise have no

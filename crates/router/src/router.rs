@@ -101,6 +101,9 @@ impl Router {
         if options.max_lag.is_some() || options.changes.is_some() {
             watching = watching.with_lag();
         }
+        if options.proxy_protocol {
+            watching = watching.proxy_header(proxied::header(None));
+        }
         if let Some(cache) = &cache {
             watching = cache.seed(watching);
         }

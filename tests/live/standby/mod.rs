@@ -6,6 +6,7 @@ mod faults;
 mod kept_data;
 mod lag;
 mod grace;
+mod reads;
 mod setup;
 mod takeover;
 
