@@ -280,8 +280,16 @@ async fn standby_command(config: &Config, command: &StandbyCommand, out: &Printe
         }
         StandbyCommand::Promote {
             allow_data_loss,
+            discard_unapplied,
             dry_run,
-        } => standby::takeover::promote(config, *allow_data_loss, *dry_run, out).await,
+        } => {
+            let options = standby::takeover::PromoteOptions {
+                allow_data_loss: *allow_data_loss,
+                discard_unapplied: *discard_unapplied,
+                dry_run: *dry_run,
+            };
+            standby::takeover::promote(config, options, out).await
+        }
         StandbyCommand::Override => standby::override_standby(config).await,
         StandbyCommand::Remove => standby::remove(config).await,
     }

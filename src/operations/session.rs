@@ -36,6 +36,7 @@ pub(crate) fn connect_timeout(config: &Config) -> Duration {
 }
 
 /// A connection to the cluster's ZooKeeper tree.
+#[derive(Clone)]
 pub(crate) struct Tree {
     pub viewer: Viewer,
     pub writer: Writer,

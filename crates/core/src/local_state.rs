@@ -20,6 +20,7 @@ use super::lease::PauseTerm;
 use super::recovery::clone::{self, Attempt};
 use super::recovery::errant::Diverged;
 use super::recovery::restart::{self, Restart};
+use super::standby::forced::ForcedPromotion;
 use super::standby::lag::SourceSamples;
 use super::standby::witness::{SavedGrace, Witness};
 use super::switchover::Switchover;
@@ -76,6 +77,8 @@ pub(crate) struct LocalState {
     pub(crate) witness: Witness,
     /// The progress of an external source.
     pub(crate) source_samples: SourceSamples,
+    /// The last `standby promote` that this agent has seen as the standby leader.
+    pub(crate) forced_promotion: Option<ForcedPromotion>,
     /// The last known errant transactions.
     pub(crate) diverged: Option<Diverged>,
 }

@@ -48,12 +48,14 @@ pub(crate) const FOLLOW: Retry = every(secs(1));
 pub(crate) const FOLLOW_AGAIN: Retry = every(secs(5));
 /// Comparing a diverged leader again, or moving a working channel to a replica after a failure. Neither is urgent.
 pub(crate) const FOLLOW_SLOWLY: Retry = every(secs(10));
+/// Saving and discarding the relay log. An operator may have freed disk space.
+pub(crate) const DISCARD_RELAY_LOG: Retry = every(secs(5));
 
 // Role changes.
 
 /// Fencing the old primary remotely. Each attempt occupies the executor.
 pub(crate) const REMOTE_FENCE: Retry = every(secs(1));
-/// Restarting a failing applier during an election. The error may be transient.
+/// Restarting a failing applier during an election or a forced promotion. The error may be transient.
 pub(crate) const START_APPLIER: Retry = every(secs(5));
 /// Running `pre_promote` after a veto, or yielding the lead of an election again. The cause may have been fixed.
 pub(crate) const ELECTION_TURN: Retry = every(secs(10));

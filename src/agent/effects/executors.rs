@@ -10,6 +10,7 @@ use tokio::sync::{Mutex, mpsc};
 use tracing::{debug, info, warn};
 
 use super::rejoin::{persist_clone_done, prepare_clone};
+use super::relay_log;
 use crate::agent::context::TaskContext;
 use crate::agent::shared::{BusyFlag, BusyGuard, now};
 use crate::local_server::target::control_settings;
@@ -448,6 +449,12 @@ impl MysqlExecutor {
                 return prepare_clone(&self.ctx, action, previous).await;
             }
             None => {}
+        }
+
+        if let MysqlAction::DiscardRelayLog { operation, set } = action {
+            relay_log::save(&self.ctx, operation, set)
+                .await
+                .map_err(|why| ControlError::NotInForce(why.context("cannot save the relay log")))?;
         }
 
         if action.kind() == MysqlKind::EnableWrites {

@@ -9,4 +9,5 @@ pub(crate) mod flow_control;
 pub mod hooks;
 pub mod persistence;
 pub(crate) mod rejoin;
+mod relay_log;
 pub(crate) mod unit;

@@ -43,7 +43,11 @@ pub enum StandbyCommand {
         #[arg(long)]
         allow_data_loss: bool,
 
-        /// Show the last received transaction and its age; change nothing
+        /// If received transactions cannot be applied, save them to files and go on without them
+        #[arg(long)]
+        discard_unapplied: bool,
+
+        /// Show what would be lost; change nothing
         #[arg(long)]
         dry_run: bool,
     },

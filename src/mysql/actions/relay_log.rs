@@ -1,8 +1,8 @@
-//! Recovers a channel whose relay logs are missing, truncated or corrupt.
+//! Recovers a channel whose relay logs are missing, truncated or corrupt, or cannot be applied.
 
 use super::control::{Control, READING_GTIDS};
 use crate::mysql::connection::STATEMENT_TIMEOUT;
-use crate::mysql::connection::outcome::{ControlError, WithOperation};
+use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
 use crate::mysql::connection::queries::Queries;
 use crate::mysql::facts::{FATAL_ERROR, RELAY_LOG_ERRORS};
 use mysql_ha_core::model::facts::Channel;
@@ -53,6 +53,21 @@ pub(super) async fn reset_if_damaged(
     );
     control.start_applier().await?;
     Ok(unapplied)
+}
+
+/// Completes `MysqlAction::DiscardRelayLog`, once the executor has copied the transactions in `saved`.
+pub(super) async fn discard(control: &mut Control, saved: &GtidSet) -> Result<ActionResult, ControlError> {
+    let missing = control.stop_io().await?.unapplied().subtract(saved);
+    if !missing.is_empty() {
+        return Err(ControlError::Unapplied {
+            what: "discard relay logs that have grown since they were saved",
+            missing,
+        });
+    }
+
+    // MySQL refuses this if an operator has got the applier running meanwhile.
+    reset(control).await?;
+    Ok(ActionResult::Done)
 }
 
 /// Discards the relay logs and the applier's positions, and keeps the channel's options. Both threads must be stopped.

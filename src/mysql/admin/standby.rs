@@ -31,7 +31,21 @@ pub(crate) async fn last_received(conn: &mut LazyConnection) -> Result<Option<(S
          FROM performance_schema.replication_applier_status_by_worker) AS seen \
          WHERE gtid <> '' ORDER BY at DESC LIMIT 1";
 
-    let rows = conn.rows(SQL, STATEMENT_TIMEOUT).await?;
+    gtid_and_age(conn, SQL).await
+}
+
+/// Like [`last_received`], for the last transaction that the applier has committed.
+pub(crate) async fn last_applied(conn: &mut LazyConnection) -> Result<Option<(String, Duration)>, MysqlError> {
+    const SQL: &str = "SELECT LAST_APPLIED_TRANSACTION AS gtid, \
+         GREATEST(0, TIMESTAMPDIFF(MICROSECOND, LAST_APPLIED_TRANSACTION_ORIGINAL_COMMIT_TIMESTAMP, NOW(6))) AS age \
+         FROM performance_schema.replication_applier_status_by_worker \
+         WHERE LAST_APPLIED_TRANSACTION <> '' ORDER BY age LIMIT 1";
+
+    gtid_and_age(conn, SQL).await
+}
+
+async fn gtid_and_age(conn: &mut LazyConnection, sql: &str) -> Result<Option<(String, Duration)>, MysqlError> {
+    let rows = conn.rows(sql, STATEMENT_TIMEOUT).await?;
     let Some(row) = rows.first() else {
         return Ok(None);
     };

@@ -50,6 +50,8 @@ pub(crate) fn new_request(epoch: u64, from: String, to: String, timeout: Duratio
         site: false,
         force: false,
         allow_newer: false,
+        discard_unapplied: false,
+        saved: None,
         attach: Vec::new(),
         drain: None,
     }

@@ -1,6 +1,8 @@
 //! The `standby` subcommands (`docs/guides/standby.md`). They write a link or a request, and the agents do the rest.
 
 pub(crate) mod follow;
+mod forecast;
+mod pending;
 mod source;
 pub(crate) mod takeover;
 

@@ -1,20 +1,19 @@
 //! `standby switchover` and `standby promote`: make this standby the active cluster.
 
-use std::future::pending;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use super::source;
+use super::{forecast, pending, source};
 use crate::config::Config;
-use crate::local_server::target::own_target;
-use crate::mysql::admin::standby;
 use crate::mysql::connection::error::{MysqlError, code};
-use crate::mysql::connection::{LazyConnection, within};
+use crate::mysql::connection::within;
 use crate::mysql::peer;
 use crate::operations::Reporter;
 use crate::operations::promote::DEFAULT_TIMEOUT;
-use crate::operations::promote::request::{agent_detail, asked_by, await_result, new_request, submit, withdraw};
+use crate::operations::promote::request::{
+    Answer, agent_detail, asked_by, await_result, new_request, submit, withdraw,
+};
 use crate::operations::session::{self, Tree, update_topology};
 use crate::os::clock;
 use crate::os::runtime::exit::{Exit, SubcommandError, refused};
@@ -24,18 +23,20 @@ use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{Progress, SwitchoverRequest, Topology};
 use mysql_ha_core::model::remote::RemoteView;
 use mysql_ha_core::report::status::LinkStatus;
-use mysql_ha_core::standby::{follow, report, trust};
+use mysql_ha_core::standby::{follow, report};
 
 /// How long a server of a lost site gets to answer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How this standby becomes the active cluster.
-#[derive(Clone, Copy, PartialEq)]
-enum Takeover {
-    /// It first catches up with the source.
-    Lossless,
-    /// It gives up whatever it has not received.
-    Forced,
+/// The longest that a forced promotion may take, even if its applier keeps running.
+const MAX_PROMOTION: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// The options of `standby promote`.
+#[derive(Clone, Copy)]
+pub(crate) struct PromoteOptions {
+    pub allow_data_loss: bool,
+    pub discard_unapplied: bool,
+    pub dry_run: bool,
 }
 
 /// Takes over from a source that works, without loss.
@@ -67,7 +68,7 @@ pub(crate) async fn switchover(
     } else {
         // An external source has no agent, so the request goes to our own standby leader.
         check_source_is_read_only(config, &link).await?;
-        request_takeover(config, &mut tree, Takeover::Lossless, limit, pending(), reporter).await?;
+        request_takeover(config, &mut tree, limit, reporter).await?;
     }
 
     let primary = await_writes(&mut tree, &leader, remote, limit).await?;
@@ -118,7 +119,7 @@ async fn ask_source_to_hand_over(
         return Err(refused(why));
     }
 
-    request_takeover(config, &mut source_tree, Takeover::Lossless, limit, pending(), reporter).await
+    request_takeover(config, &mut source_tree, limit, reporter).await
 }
 
 /// Fails unless the new `primary` has every transaction of the external source at `address`. That server reports
@@ -145,48 +146,61 @@ async fn check_no_late_commits(
     }
 }
 
-/// Takes over from a source that is lost, with what the standby leader has received.
+/// Takes over from a source that is lost, with what the standby leader can apply.
 pub(crate) async fn promote(
     config: &Config,
-    allow_data_loss: bool,
-    dry_run: bool,
+    options: PromoteOptions,
     reporter: &dyn Reporter,
 ) -> Result<String, SubcommandError> {
     let (mut tree, link) = open_standby(config).await?;
-    let remote = &link.remote;
     let servers = check_source_is_read_only(config, &link).await?;
 
-    let is_cloning_source = link.seed.is_some();
-    if is_cloning_source && allow_data_loss && !dry_run {
+    let abandons_clone = link.seed.is_some() && options.allow_data_loss && !options.dry_run;
+    if abandons_clone {
         abandon_clone(&mut tree, reporter).await?;
     }
 
-    let (leader, topology) = primary_and_topology(&tree)?;
-    let last = describe_last_received(config, &tree, &leader).await?;
-    let caveat = match trust::unverified_data(&topology, &leader) {
-        Some(why) => format!("more may be lost: {}\n", why.text()),
-        None => String::new(),
+    match promote_leader(config, &mut tree, &link, &servers, options, reporter).await {
+        Err(error) if abandons_clone => Err(after_change(error, "the clone of the source was given up".into())),
+        result => result,
+    }
+}
+
+/// Adds a `change` that was made before `error`. The result is no refusal, which would mean that nothing was changed.
+fn after_change(error: SubcommandError, change: Message) -> SubcommandError {
+    let exit = match error.exit {
+        Exit::Refused => Exit::No,
+        other => other,
     };
-    let plan = format!(
-        "{leader} would become the primary. Whatever {remote} has committed after the last received transaction would \
-         be lost.\nlast received transaction: {last}\n{caveat}servers of the source:\n{servers}"
-    );
-    if dry_run {
+    SubcommandError::new(exit, error.step_message().and(change))
+}
+
+/// Shows the plan, and promotes the standby leader if `options` allow that. `servers` describes the source's servers.
+async fn promote_leader(
+    config: &Config,
+    tree: &mut Tree,
+    link: &Link,
+    servers: &str,
+    options: PromoteOptions,
+    reporter: &dyn Reporter,
+) -> Result<String, SubcommandError> {
+    let remote = &link.remote;
+    let (leader, _) = primary_and_topology(tree)?;
+    let loss = forecast::describe(config, &tree.now(), &leader, remote).await?;
+    let plan = format!("{loss}\nservers of the source:\n{servers}");
+    if options.dry_run {
         return Ok(plan);
     }
 
     reporter.note(&plan);
-    if !allow_data_loss {
+    if !options.allow_data_loss {
         let why = Message::new("this may lose acknowledged writes").with_hint("add --allow-data-loss");
         return Err(refused(why));
     }
 
-    // The source may come back during the wait, even if its ZooKeeper cannot be read from here.
-    let objection = watch_for_writable_source(config, &link);
-    let limit = link.grace() + DEFAULT_TIMEOUT;
-    request_takeover(config, &mut tree, Takeover::Forced, limit, objection, reporter).await?;
+    force_takeover(config, tree, link, options, reporter).await?;
 
-    let primary = await_writes(&mut tree, &leader, remote, DEFAULT_TIMEOUT).await?;
+    let primary = await_writes(tree, &leader, remote, DEFAULT_TIMEOUT).await?;
     let text = if remote.is_cluster() {
         format!("{primary} is the primary; {remote} becomes read-only as soon as it reaches this cluster\n")
     } else {
@@ -207,16 +221,44 @@ async fn abandon_clone(tree: &mut Tree, reporter: &dyn Reporter) -> Result<(), S
     Ok(())
 }
 
-/// Asks the standby leader's server for the last transaction that it has received, and describes it.
-async fn describe_last_received(config: &Config, tree: &Tree, leader: &str) -> Result<String, SubcommandError> {
-    let snapshot = tree.now();
-    let agent = findings::agent(&snapshot, leader).map_err(|why| refused(why.context(leader)))?;
-    let target = own_target(config).at(&agent.address).map_err(refused)?;
+/// Asks the standby leader for a forced promotion, and waits until it has done its part.
+async fn force_takeover(
+    config: &Config,
+    tree: &mut Tree,
+    link: &Link,
+    options: PromoteOptions,
+    reporter: &dyn Reporter,
+) -> Result<(), SubcommandError> {
+    let request = SwitchoverRequest {
+        force: true,
+        discard_unapplied: options.discard_unapplied,
+        ..site_request(config, tree, link.grace() + DEFAULT_TIMEOUT)?
+    };
+    let request = pending::submit_or_join(tree, request, reporter).await?;
 
-    match standby::last_received(&mut LazyConnection::new(target)).await {
-        Ok(Some((gtid, age))) => Ok(format!("{gtid}, committed {:.1} s ago", age.as_secs_f64())),
-        Ok(None) => Ok("unknown, because it has received none since its channel was started".to_owned()),
-        Err(error) => Err(SubcommandError::new(Exit::MysqlUnreachable, error)),
+    let attendance = pending::attend(tree.clone(), &request, reporter);
+    let waited = tokio::select! {
+        answer = await_result(tree, &request, MAX_PROMOTION, reporter) => Ok(answer),
+        why = attendance => Err(why),
+        // The source may come back during the wait, even if its ZooKeeper cannot be read from here.
+        why = watch_for_writable_source(config, link) => Err(why),
+    };
+    let answer = match waited {
+        Ok(answer) => answer,
+        Err(why) => {
+            withdraw(tree, &request, why).await;
+            await_result(tree, &request, Duration::ZERO, reporter).await
+        }
+    };
+
+    let saved = answer.record.as_ref().and_then(|record| record.saved.clone());
+    match (check_answer(&request, answer), saved) {
+        (result, None) => result,
+        (Err(error), Some(saved)) => Err(after_change(error, saved)),
+        (Ok(()), Some(saved)) => {
+            reporter.note(&saved.to_string());
+            Ok(())
+        }
     }
 }
 
@@ -225,7 +267,7 @@ async fn watch_for_writable_source(config: &Config, link: &Link) -> Message {
     loop {
         tokio::time::sleep(PROBE_TIMEOUT).await;
         if let Err(error) = check_source_is_read_only(config, link).await {
-            return error.full_message();
+            return error.message;
         }
     }
 }
@@ -252,31 +294,33 @@ fn primary_and_topology(tree: &Tree) -> Result<(String, Topology), SubcommandErr
 }
 
 /// Asks the primary or standby leader of `tree` to move the writes to this cluster, and waits until it has done its
-/// part. The request is withdrawn if `objection` completes first.
+/// part.
 async fn request_takeover(
     config: &Config,
     tree: &mut Tree,
-    takeover: Takeover,
     limit: Duration,
-    objection: impl Future<Output = Message>,
     reporter: &dyn Reporter,
 ) -> Result<(), SubcommandError> {
-    let (from, topology) = primary_and_topology(tree)?;
-    let to = format!("cluster {}", config.cluster);
-    let request = SwitchoverRequest {
-        site: true,
-        force: takeover == Takeover::Forced,
-        ..new_request(topology.epoch, from.clone(), to, limit, asked_by(config, None))
-    };
+    let request = site_request(config, tree, limit)?;
     submit(tree, &request).await?;
 
-    let answer = tokio::select! {
-        answer = await_result(tree, &request, limit, reporter) => answer,
-        why = objection => {
-            withdraw(tree, &request, why).await;
-            await_result(tree, &request, limit, reporter).await
-        }
-    };
+    let answer = await_result(tree, &request, limit, reporter).await;
+    check_answer(&request, answer)
+}
+
+/// Returns a request to the primary or standby leader of `tree` that moves the writes to this cluster.
+fn site_request(config: &Config, tree: &Tree, limit: Duration) -> Result<SwitchoverRequest, SubcommandError> {
+    let (from, topology) = primary_and_topology(tree)?;
+    let to = format!("cluster {}", config.cluster);
+    Ok(SwitchoverRequest {
+        site: true,
+        ..new_request(topology.epoch, from, to, limit, asked_by(config, None))
+    })
+}
+
+/// Fails unless `answer` shows that `request` was carried out.
+fn check_answer(request: &SwitchoverRequest, answer: Answer) -> Result<(), SubcommandError> {
+    let from = &request.from;
     let Some(result) = answer.record.filter(|record| record.operation == request.operation) else {
         let message =
             Message::new(format!("outcome unknown: {from} has not answered")).with_hint("run 'status' on both sides");

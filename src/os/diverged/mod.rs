@@ -60,7 +60,7 @@ pub(crate) struct Part {
     pub file: PathBuf,
     /// The descriptor that was scanned. The path may lead elsewhere by now.
     pub source: Arc<File>,
-    /// The offset at which the header events end.
+    /// The offset at which the header events end. 0 if `ranges` has the whole file.
     pub head: u64,
     /// The start and end offsets of each range to copy.
     pub ranges: Vec<(u64, u64)>,

@@ -122,6 +122,30 @@ pub fn open_binary_log(files: &ServerFiles, path: &Path) -> io::Result<File> {
     find_binary_log(files, path)?.open(OFlags::RDONLY)
 }
 
+/// Opens the relay logs of all channels, in the order of their names. Their index may be damaged, and is not used.
+///
+/// # Errors
+/// One is not a regular file, or does not belong to mysqld's user.
+pub(crate) fn open_relay_logs(files: &ServerFiles) -> io::Result<Vec<(PathBuf, File)>> {
+    let basename = Path::new(&files.datadir).join(&files.relay);
+    let Some((directory, prefix)) = basename.parent().zip(basename.file_name()) else {
+        return Err(io::Error::other("relay_log_basename is not a file name"));
+    };
+
+    let mut logs = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let name = entry?.file_name();
+        let path = directory.join(&name);
+        if name.as_encoded_bytes().starts_with(prefix.as_encoded_bytes()) && has_binary_log_name(&path) {
+            let file = RegularFile::find(untrusted::directory(directory)?, Path::new(&name))?;
+            logs.push((path, owned_by_mysqld(files, file)?.open(OFlags::RDONLY)?));
+        }
+    }
+
+    logs.sort_by_key(|(path, _)| path.clone());
+    Ok(logs)
+}
+
 /// Opens an entry of the binlog index for reading and for [`cut`].
 ///
 /// # Errors
@@ -327,7 +351,9 @@ pub(crate) fn excerpt(
     cancelled: &dyn Fn() -> bool,
 ) -> io::Result<()> {
     let mut writer = BufWriter::new(to);
-    writer.write_all(&read_header_as_closed(file, head)?)?;
+    if head > 0 {
+        writer.write_all(&read_header_as_closed(file, head)?)?;
+    }
 
     let mut buffer = vec![0; CHUNK];
     let mut unsynced_bytes = 0;

@@ -59,6 +59,8 @@ fn request(operation: &str) -> Record {
         after_loss: false,
         force: false,
         allow_newer: false,
+        discard_unapplied: false,
+        saved: None,
         attach: Vec::new(),
         drain: None,
     })

@@ -7,6 +7,7 @@ mod kept_data;
 mod lag;
 mod grace;
 mod reads;
+mod relay_log;
 mod setup;
 mod takeover;
 

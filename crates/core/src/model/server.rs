@@ -18,6 +18,15 @@ use super::service::Service;
 use super::time::{Moment, Wall};
 use super::unit::{Start, Termination, UnitObservation};
 
+/// A copy of a relay log that could not be applied.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SavedRelayLog {
+    /// The id of the `standby promote` request.
+    pub operation: String,
+    /// Tells the operator what is saved, and where.
+    pub description: Message,
+}
+
 /// Our own server as last seen. Apart from `fence` and `actions`, the fields are observations that probes and
 /// background tasks fill in.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -60,6 +69,8 @@ pub struct Server {
     pub errant: GtidSet,
     /// Details of the errant transactions. `None` until the binary log has been searched.
     pub examined: Option<Examined>,
+    /// The last copy that `DiscardRelayLog` has made.
+    pub saved_relay_log: Option<SavedRelayLog>,
     /// Errant heartbeats that have been copied to a primary.
     pub given: GtidSet,
     /// Transactions that change no data and that the primary is not yet known to have. Never part of `errant`.

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use super::forced::{self, ForcedPromotion, RelayLog};
 use super::upstream::{self, WAIT_SLICE};
 use super::{report, sides};
 use crate::context::{Context, Term};
@@ -22,6 +23,11 @@ use crate::model::remote::{RemoteServer, RemoteView};
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
 use crate::records::topology;
+use crate::retry;
+
+/// For how long after the request a failing applier refuses a forced promotion. Later, the request stays pending,
+/// because a new one would have to wait for the whole grace period again.
+const REFUSE_WITHIN: Duration = Duration::from_secs(5);
 
 /// Evidence that the standby leader may take over. It has executed all that the source has committed, or an operator
 /// has accepted the loss of the rest.
@@ -32,12 +38,17 @@ pub(crate) struct Takeover<'a> {
 }
 
 /// Checks whether the standby leader may take over. `None` unless an operator asks for that, or the source offers it.
-pub(crate) fn check<'a>(ctx: &Context<'a>, term: Term<'_>, link: &Link) -> Option<Checked<Takeover<'a>>> {
+pub(crate) fn check<'a>(
+    ctx: &Context<'a>,
+    promotion: &mut Option<ForcedPromotion>,
+    term: Term<'_>,
+    link: &Link,
+) -> Option<Checked<Takeover<'a>>> {
     let node = ctx.view.snapshot.switchover.present();
     let request = node.filter(|node| node.record.site && node.record.progress == Progress::Requested);
 
     let approved = match request {
-        Some(request) => check_request(ctx, term, link, request),
+        Some(request) => check_request(ctx, promotion, term, link, request),
         None => {
             let final_set = ctx.view.server.remote.offer(link)?;
             check_offer(ctx, link, final_set).map_err(as_outage)
@@ -65,6 +76,7 @@ fn as_outage(waiting: Outcome) -> Outcome {
 /// outdated or has timed out is refused.
 fn check_request(
     ctx: &Context<'_>,
+    promotion: &mut Option<ForcedPromotion>,
     term: Term<'_>,
     link: &Link,
     request: &Versioned<SwitchoverRequest>,
@@ -78,7 +90,11 @@ fn check_request(
         ));
     }
 
-    let readiness = check_ready(ctx, link, request);
+    let readiness = if request.record.force {
+        check_forced(ctx, ForcedPromotion::track(promotion, request), link, request)
+    } else {
+        check_cut_over(ctx, link, request)
+    };
     let deadline = request.first_seen + Duration::from_millis(request.record.timeout_ms);
     if ctx.now < deadline {
         return readiness;
@@ -91,22 +107,27 @@ fn check_request(
     Err(refuse(request, why))
 }
 
-/// Checks that the hook, the source and the local data allow the requested takeover now.
-fn check_ready(ctx: &Context<'_>, link: &Link, request: &Versioned<SwitchoverRequest>) -> Checked<Approved> {
+/// Checks that the hook approves `request`, and that the source has not been reported writable `since` it was made.
+fn check_no_objection(
+    ctx: &Context<'_>,
+    link: &Link,
+    request: &Versioned<SwitchoverRequest>,
+    since: Moment,
+) -> Checked<Approved> {
     let approved = check_hook(ctx, |why| refuse(request, why))?;
 
-    let source = source_reported_after(&ctx.view.server.remote, request.first_seen);
+    let source = source_reported_after(&ctx.view.server.remote, since);
     if source.is_some_and(|source| source.writable) {
         return Err(refuse(request, format!("{} is writable", link.remote).into()));
     }
+    Ok(approved)
+}
 
-    if request.record.force {
-        check_forced(ctx, link, request)?;
-        return Ok(approved);
-    }
+/// Checks the cut-over from an external source, which must lose nothing.
+fn check_cut_over(ctx: &Context<'_>, link: &Link, request: &Versioned<SwitchoverRequest>) -> Checked<Approved> {
+    let approved = check_no_objection(ctx, link, request, request.first_seen)?;
 
-    // This is a cut-over, which must lose nothing.
-    let Some(source) = source else {
+    let Some(source) = source_reported_after(&ctx.view.server.remote, request.first_seen) else {
         return Err(wait(format!("waiting for an answer from {}", link.remote)));
     };
     if let Some(why) = report::problem(ctx, link) {
@@ -136,49 +157,105 @@ fn source_reported_after(remote: &RemoteView, moment: Moment) -> Option<&RemoteS
 /// Checks a forced promotion: the source's grace period is over, and the standby leader has applied its relay log.
 ///
 /// During the grace period ([`Link::grace`]), the source may enable writes without asking this standby cluster whether
-/// it has taken over. After it, we stop the local IO thread and apply what it has received. That wait is `exclusive`:
-/// it pauses the standby leader's upkeep, in which [`upstream::follow`] would start the IO thread again.
-fn check_forced(ctx: &Context<'_>, link: &Link, request: &Versioned<SwitchoverRequest>) -> Checked<()> {
-    if !source_grace_is_over(ctx, link, request) {
+/// it has taken over. The applier works meanwhile. Afterwards we stop the local IO thread, and apply the rest. That
+/// wait is `exclusive`: it pauses the upkeep, in which [`upstream::follow`] would start the IO thread again.
+fn check_forced(
+    ctx: &Context<'_>,
+    promotion: &mut ForcedPromotion,
+    link: &Link,
+    request: &Versioned<SwitchoverRequest>,
+) -> Checked<Approved> {
+    let since = promotion.since;
+    check_copy_is_named(ctx, request)?;
+    let approved = check_no_objection(ctx, link, request, since)?;
+
+    let mut to_discard = None;
+    let applier_action = match promotion.relay_log(ctx) {
+        RelayLog::Applied => None,
+        RelayLog::Applying(action) => action,
+        RelayLog::Blocked { unapplied, restart, .. } if request.record.discard_unapplied => {
+            to_discard = Some(unapplied);
+            restart
+        }
+        RelayLog::Blocked {
+            unapplied,
+            error,
+            restart,
+        } => {
+            let why = forced::describe_blocked(ctx.me(), &unapplied, error);
+            if ctx.now < since + REFUSE_WITHIN {
+                return Err(refuse(request, why));
+            }
+            return Err(wait_for_operator(why).maybe_mysql(restart));
+        }
+    };
+
+    if !source_grace_is_over(ctx, link, &request.record.operation, since) {
         let seconds = link.grace().as_secs();
         let text = format!(
             "waiting {seconds} s, after which {} enables no writes without asking",
             link.remote
         );
-        return Err(wait(text));
+        return Err(wait(text).maybe_mysql(applier_action));
     }
 
-    let Err(next_action) = upstream::drain_relay_log(ctx, request.first_seen) else {
-        return Ok(());
+    let Err(next_action) = upstream::drain_relay_log(ctx, since) else {
+        return Ok(approved);
     };
 
-    // Give up if the applier still fails after a restart.
-    let applier_restarts = ctx.attempts(MysqlKind::StartApplier).since(request.first_seen);
-    if applier_restarts.has_returned()
-        && let Some(channel) = ctx.channel()
-        && !channel.sql_error.is_empty()
-    {
-        let hint = format!(
-            "fix that, or discard the relay log with RESET REPLICA ALL on {}",
-            ctx.me()
-        );
-        return Err(refuse(request, Message::new(&channel.sql_error).with_hint(hint)));
+    let applying = wait("applying the relay log");
+    let outcome = match (next_action, to_discard) {
+        (MysqlAction::StopIo, _) => applying.mysql(MysqlAction::StopIo),
+        (_, Some(unapplied)) => discard(ctx, &request.record.operation, since, unapplied, applier_action),
+        (MysqlAction::StartApplier, None) => applying.maybe_mysql(applier_action),
+        (wait_applied, None) => applying.mysql(applier_action.unwrap_or(wait_applied)),
+    };
+    Err(outcome.exclusive())
+}
+
+/// Saves and discards the unapplied transactions in `set`. After a failure, `restart` gives the applier another try.
+fn discard(ctx: &Context<'_>, operation: &str, since: Moment, set: GtidSet, restart: Option<MysqlAction>) -> Outcome {
+    let attempts = ctx.attempts(MysqlKind::DiscardRelayLog).since(since);
+    let outcome = match attempts.failure() {
+        Some(failure) => wait_for_operator(failure.why.clone()),
+        None => wait(format!("saving and discarding {}", forced::describe(&set))),
+    };
+    if !attempts.is_due(retry::DISCARD_RELAY_LOG) {
+        return outcome.maybe_mysql(restart);
     }
 
-    Err(wait("applying the relay log").mysql(next_action).exclusive())
+    let operation = operation.to_owned();
+    outcome.mysql(MysqlAction::DiscardRelayLog { operation, set })
+}
+
+/// Checks that `request` names the copy of the relay log, if one was made for it. The command prints that.
+fn check_copy_is_named(ctx: &Context<'_>, request: &Versioned<SwitchoverRequest>) -> Checked<()> {
+    let Some(copy) = &ctx.view.server.saved_relay_log else {
+        return Ok(());
+    };
+    if copy.operation != request.record.operation || request.record.saved.is_some() {
+        return Ok(());
+    }
+
+    let named = Record::Switchover(SwitchoverRequest {
+        saved: Some(copy.description.clone()),
+        ..request.record.clone()
+    });
+    let ops = vec![Op::Set(Path::Switchover, named, request.version)];
+    Err(wait("the relay log is saved").write(Purpose::Progress, ops).exclusive())
 }
 
 /// Returns whether the source now needs our answer to enable writes, assuming that it has had no writable primary since
 /// the request. An external source has no grace period to wait for.
-fn source_grace_is_over(ctx: &Context<'_>, link: &Link, request: &Versioned<SwitchoverRequest>) -> bool {
+fn source_grace_is_over(ctx: &Context<'_>, link: &Link, operation: &str, since: Moment) -> bool {
     if !link.remote.is_cluster() {
         return true;
     }
 
     let remote = &ctx.view.server.remote;
     if let Some(other) = remote.counterpart(link) {
-        let has_recorded_request = other.challenge.as_ref() == Some(&request.record.operation);
-        let is_standby_too = other.standby && remote.read_at > Some(request.first_seen);
+        let has_recorded_request = other.challenge.as_deref() == Some(operation);
+        let is_standby_too = other.standby && remote.read_at > Some(since);
         if has_recorded_request || is_standby_too {
             return true;
         }
@@ -186,7 +263,7 @@ fn source_grace_is_over(ctx: &Context<'_>, link: &Link, request: &Versioned<Swit
 
     // The wait counts from the request, because the source may have kept running long after our last contact.
     let clock_drift_margin = link.grace() / 20;
-    ctx.now >= request.first_seen + link.grace() + clock_drift_margin
+    ctx.now >= since + link.grace() + clock_drift_margin
 }
 
 /// Checks that the standby leader has executed the source's `final_set`, and nothing that the source lacks.
@@ -228,6 +305,14 @@ fn check_hook(ctx: &Context<'_>, on_veto: impl FnOnce(Message) -> Outcome) -> Ch
 fn wait(text: impl Into<Message>) -> Outcome {
     let detail = text.into().context("taking over");
     Outcome::wait(Role::Replica, Reason::SiteSwitchover, detail)
+}
+
+/// Returns the outcome of a takeover that stays pending until an operator has removed an obstacle.
+fn wait_for_operator(why: Message) -> Outcome {
+    Outcome {
+        needs_operator: true,
+        ..wait(why)
+    }
 }
 
 /// Returns the outcome that marks `request` as refused in ZooKeeper.

@@ -7,6 +7,7 @@ pub(crate) mod activation;
 mod choice;
 pub mod follow;
 pub(crate) mod gtid_reset;
+pub mod forced;
 pub(crate) mod lag;
 pub mod report;
 pub(crate) mod seed;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use fixtures::world::{NOW, World, address, gtids, names, primary, promoted, replica, request, seen, uuid};
 use mysql_ha_core::context::Context;
+use mysql_ha_core::model::action::MysqlKind;
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::link::{GtidReset, Link, Remote};
 use mysql_ha_core::model::reason::Reason;
@@ -11,6 +12,7 @@ use mysql_ha_core::model::records::{DurabilityMode, Progress, Sent, SwitchoverRe
 use mysql_ha_core::model::remote::{RemoteServer, RemoteView};
 use mysql_ha_core::model::results::HookRun;
 use mysql_ha_core::model::rule::Rule;
+use mysql_ha_core::model::server::SavedRelayLog;
 use mysql_ha_core::model::snapshot::Node;
 use mysql_ha_core::model::time::{Moment, Wall};
 use mysql_ha_core::readiness::{self, Readiness};
@@ -331,6 +333,80 @@ fn a_forced_promotion_is_refused_by_a_later_report_of_a_writable_source() {
     assert!(world.clone().step().outcome.detail.to_string().contains("is writable"));
     world.view.server.remote.read_at = Some(NOW - Duration::from_secs(71));
     world.assert_step(&["StopIo"]);
+}
+
+/// The source is lost, `request` is `age` seconds old, and a restart has not got the applier past an error.
+fn blocked(request: SwitchoverRequest, age: u64) -> World {
+    let mut world = leader();
+    world.view.snapshot.switchover = Node::Present(seen(request, 0, Duration::from_secs(age)));
+    world.view.server.remote = RemoteView::default();
+    world.channel().io = mysql_ha_core::model::facts::IoThread::No;
+    world.succeeded(MysqlKind::StopIo, NOW);
+    world.channel().retrieved = gtids(12);
+    world.channel().sql_running = false;
+    world.channel().sql_error = "error 1062".into();
+
+    assert_eq!(names(&world.step())[0], "StartApplier");
+    world.succeeded(MysqlKind::StartApplier, NOW);
+    world
+}
+
+fn discarding() -> SwitchoverRequest {
+    SwitchoverRequest {
+        discard_unapplied: true,
+        ..promotion()
+    }
+}
+
+#[test]
+fn a_failing_applier_refuses_a_forced_promotion_only_before_the_wait() {
+    let early = blocked(promotion(), 1).step().outcome;
+    assert_eq!(early.reason, Reason::SwitchoverRefused);
+    assert!(early.detail.text().contains("cannot apply 3 transactions"), "{early:?}");
+    assert!(early.detail.hints()[0].starts_with("fix the cause"));
+
+    for age in [30, 70] {
+        let late = blocked(promotion(), age).step().outcome;
+        assert_eq!(late.reason, Reason::SiteSwitchover);
+        assert_eq!(late.detail.hints(), early.detail.hints());
+    }
+}
+
+#[test]
+fn an_applier_that_has_progressed_is_restarted_before_anything_is_discarded() {
+    let mut world = blocked(discarding(), 70);
+    world.wait(Duration::from_millis(100));
+    world.facts().executed = gtids(10);
+    world.assert_step(&["StartApplier"]);
+}
+
+#[test]
+fn only_the_same_request_keeps_the_time_that_it_has_waited() {
+    for (operation, discards) in [(promotion().operation, true), ("another".to_owned(), false)] {
+        let mut world = blocked(promotion(), 70);
+        let rewritten = SwitchoverRequest {
+            operation,
+            ..discarding()
+        };
+        world.view.snapshot.switchover = Node::Present(seen(rewritten, 0, Duration::ZERO));
+        let decision = world.step();
+        assert_eq!(names(&decision) == ["DiscardRelayLog"], discards, "{decision:?}");
+        assert_eq!(decision.outcome.detail.text().contains("waiting 60 s"), !discards);
+    }
+}
+
+#[test]
+fn the_copy_of_a_relay_log_is_named_before_the_claim() {
+    let mut world = blocked(discarding(), 70);
+    world.channel().retrieved = GtidSet::new();
+    world.view.server.saved_relay_log = Some(SavedRelayLog {
+        operation: promotion().operation,
+        description: "saved".into(),
+    });
+    let decision = world.step();
+    assert_eq!(names(&decision), ["Progress"]);
+    world.commit(&decision);
+    world.assert_step(&["Claim"]);
 }
 
 #[test]

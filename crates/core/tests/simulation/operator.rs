@@ -129,6 +129,8 @@ impl World {
             after_loss: false,
             force: false,
             allow_newer: false,
+            discard_unapplied: false,
+            saved: None,
             attach: Vec::new(),
             drain: None,
         }

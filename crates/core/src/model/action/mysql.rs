@@ -53,6 +53,13 @@ pub enum MysqlAction {
     /// Clear `SOURCE_DELAY` so that the relay log is applied at once. The relay log is preserved, and the IO thread is
     /// stopped.
     LiftDelay,
+    /// Copy the relay log to `state_dir`, and then discard it. Refused while the applier runs, or without the copy.
+    DiscardRelayLog {
+        /// The id of the `standby promote` request that allows it.
+        operation: String,
+        /// The unapplied transactions. The action is refused if the relay log has others.
+        set: GtidSet,
+    },
     /// Fetch `set` from a server other than the primary: change the source with the applier running
     /// (`docs/internals/hazards.md#15-relay-log-purge`), wait until `set` is received, and stop the IO thread. If
     /// `limit` expires first, the transfer continues until another `Fetch` completes it or `StopIo` cancels it.
@@ -327,6 +334,7 @@ impl MysqlKind {
             Self::RelaxFlushing => "relax log flushing",
             Self::RestoreFlushing => "restore log flushing",
             Self::LiftDelay => "clear SOURCE_DELAY",
+            Self::DiscardRelayLog => "save and discard relay log",
             Self::Fetch => "fetch transactions",
             Self::Replicate => "replicate from primary",
             Self::Compare => "check for errant transactions",

@@ -88,7 +88,7 @@ fn procedure(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>, link: &L
     }
 
     if !local.switchover.is_disabling_writes()
-        && let Some(checked) = activation::check(ctx, term, link)
+        && let Some(checked) = activation::check(ctx, &mut local.forced_promotion, term, link)
     {
         let outcome = match checked {
             Ok(takeover) => claim::as_standby(ctx, takeover),

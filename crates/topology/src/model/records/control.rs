@@ -40,6 +40,7 @@ pub struct SwitchoverRequest {
     /// Who made the request, for `history`.
     pub by: String,
     /// The overall timeout in milliseconds, counted from when the primary's agent first sees the request.
+    /// `standby promote` restarts it by writing the request again.
     pub timeout_ms: u64,
     /// When the request was made.
     pub at: Wall,
@@ -61,6 +62,12 @@ pub struct SwitchoverRequest {
     /// `--allow-newer`: proceeds even if some replicas are too old to replicate from the target.
     #[serde(default, skip_serializing_if = "is_false")]
     pub allow_newer: bool,
+    /// `standby promote --discard-unapplied`: the standby leader may save and discard what it cannot apply.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub discard_unapplied: bool,
+    /// Which transactions the standby leader has saved for `discard_unapplied`, and where.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub saved: Option<Message>,
     /// The replicas that the primary has told to replicate from `to` already
     /// (`docs/internals/hazards.md#31-early-attach`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
