@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use mysql_ha_core::model::action::Record;
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::records::DurabilityMode;
 
 /// Records above this size, in bytes, are shrunk. ZooKeeper closes the connection on a request above 1 MB
 /// (`jute.maxbuffer`), and one request carries several records.
@@ -13,7 +14,26 @@ const LONG_STRING: usize = 4096;
 
 /// Serializes `record`. The field order is fixed, so equal records give equal bytes.
 pub(super) fn encode(record: &Record) -> Vec<u8> {
-    to_json(record).expect("records always serialize to JSON")
+    let stored = stored_standby(record);
+    to_json(stored.as_ref().unwrap_or(record)).expect("records always serialize to JSON")
+}
+
+/// Returns the stored form of a `topology` in the mode `standby`, or `None` for any other record.
+///
+/// Format 1 has no such mode, and a 0.3.0 agent, router or client rejects it. They expect `lossless` and `degraded`.
+/// Our readers derive the mode from `link.standby`.
+fn stored_standby(record: &Record) -> Option<Record> {
+    let Record::Topology(topology) = record else {
+        return None;
+    };
+    if topology.durability.mode != DurabilityMode::Standby {
+        return None;
+    }
+
+    let mut stored = topology.clone();
+    stored.durability.mode = DurabilityMode::Lossless;
+    stored.durability.degraded = true;
+    Some(Record::Topology(stored))
 }
 
 fn to_json(record: &Record) -> serde_json::Result<Vec<u8>> {
@@ -46,6 +66,7 @@ fn shrink(value: &mut Value) {
 mod tests {
     use super::*;
     use crate::zookeeper::tree::Tree;
+    use mysql_ha_core::model::link::{Link, Remote};
 
     const TOPOLOGY: &str = r#"{"format": 1, "cluster": "orders", "epoch": 7, "primary": "db2",
         "since": "2026-11-30T10:00:00.123Z", "reason": "mysql_down",
@@ -68,6 +89,19 @@ mod tests {
         assert_eq!(tree().topology(&bytes).unwrap(), topology);
         let as_written: serde_json::Value = serde_json::from_slice(&bytes).unwrap();
         assert_eq!(as_written, serde_json::from_str::<serde_json::Value>(TOPOLOGY).unwrap());
+    }
+
+    #[test]
+    fn a_standby_is_stored_as_0_3_0_expects() {
+        let mut topology = tree().topology(TOPOLOGY.as_bytes()).unwrap();
+        topology.link = Some(Link::new("id".into(), Remote::Removed, 1, true));
+        topology.durability.stand_by();
+
+        let bytes = encode(&Record::Topology(Box::new(topology.clone())));
+        let stored: Value = serde_json::from_slice(&bytes).unwrap();
+        assert_eq!(stored["durability"]["mode"], "lossless");
+        assert_eq!(stored["durability"]["degraded"], true);
+        assert_eq!(tree().topology(&bytes).unwrap(), topology);
     }
 
     #[test]

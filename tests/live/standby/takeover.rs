@@ -125,7 +125,7 @@ fn pre_promote_vetoes_a_takeover_and_a_fenced_source_does_not() {
         let bed = Bed::start(&sandbox, options().set("*", "hooks.pre_promote", hook)).await;
         let (east, west) = (&bed.sites.east, &bed.sites.west);
         assert_eq!(
-            west.tree.get("topology").await.unwrap().unwrap()["durability"]["mode"],
+            status(&west.hosts[0]).await.unwrap()["topology"]["durability"]["mode"],
             "standby"
         );
         std::fs::write(&calls, "").unwrap();

@@ -102,7 +102,7 @@ impl<'de> Deserialize<'de> for Topology {
             topology.primary = Some(leader);
         }
 
-        // 0.3.0 recorded a standby as `lossless` and `degraded`.
+        // ZooKeeper stores a standby as `lossless` and `degraded`, which 0.3.0 can read.
         if topology.standby().is_some() {
             topology.durability.stand_by();
         }
