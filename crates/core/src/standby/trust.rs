@@ -183,7 +183,10 @@ pub(super) fn has_read_since(agent: &Versioned<AgentRecord>, moment: Moment) -> 
     let Some(server) = &agent.record.server else {
         return false;
     };
-    let reading_age = Duration::from_millis(server.reading_age_ms.unwrap_or(0));
+    // A 0.3.0 agent does not say how old its reading is.
+    let Some(reading_age) = server.reading_age_ms.map(Duration::from_millis) else {
+        return false;
+    };
 
     // A record is up to one heartbeat interval older than it looks.
     agent.first_seen > moment + reading_age + agent.record.intervals.heartbeat()

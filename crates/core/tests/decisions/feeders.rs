@@ -33,9 +33,13 @@ fn fed() -> World {
         (agent.record.name, agent.record.address, agent.first_seen) = (new.into(), address(new), NOW);
         source.view.snapshot.agents.insert(new.into(), agent);
         (source.agent(new).server_uuid, source.agent(new).server_id) = (uuid(new), 7);
+        source.agent(new).reading_age_ms = Some(0);
     }
     leader().with(|w| {
         w.view.server.remote = RemoteView::of_cluster(&source.view.snapshot, NOW).unwrap();
+        for name in ["db1", "db2", "db3"] {
+            w.agent(name).reading_age_ms = Some(0);
+        }
         w.view
             .snapshot
             .agents
@@ -292,13 +296,13 @@ fn a_former_feeder_counts_until_it_has_reported_since() {
 #[test]
 fn a_new_report_of_an_old_reading_does_not_clear_a_former_feeder() {
     // The leader left db8 two seconds ago.
-    for (age_ms, taints) in [(100, false), (5_000, true)] {
+    for (age_ms, taints) in [(Some(100), false), (Some(5_000), true), (None, true)] {
         let mut world = fed().with(|w| connect(w, "db9"));
-        db8(&mut world).server.as_mut().unwrap().reading_age_ms = Some(age_ms);
+        db8(&mut world).server.as_mut().unwrap().reading_age_ms = age_ms;
         assert_eq!(obstacle(&mut world), "");
 
         report(db8(&mut world), IneligibleKind::Filters);
-        assert_eq!(obstacle(&mut world).contains("verify"), taints, "{age_ms} ms");
+        assert_eq!(obstacle(&mut world).contains("verify"), taints, "{age_ms:?} ms");
     }
 }
 
