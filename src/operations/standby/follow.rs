@@ -28,7 +28,7 @@ use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::recovery::gate::{self, Inspection, Refusal};
 use mysql_ha_core::report::status::LinkStatus;
 use mysql_ha_core::standby::follow::{self, Data, Sides};
-use mysql_ha_core::standby::{trust, upstream};
+use mysql_ha_core::standby::{trust, upstream, versions};
 
 /// How long the agents may make no progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(45);
@@ -207,6 +207,10 @@ async fn plan(
         .map_err(|why| why.context(&remote).with_hint("check its name"))?;
     let address = source_address(&remote, cluster_view.as_ref())?;
 
+    if args.data == Some(Data::Keep) {
+        check_both_sites(own, source_cluster)?;
+    }
+
     let mut link = standby_link(own, source_cluster, cluster_view.as_ref(), remote)?;
     if let Some(source_cluster) = source_cluster {
         check_accepts_standby(config, findings::topology(source_cluster)?, &link)?;
@@ -259,13 +263,12 @@ fn standby_link(
     if let Some(own_side) = findings::topology(own)?.standby()
         && let Some(source_side) = cluster_view.and_then(|view| view.counterpart(own_side))
     {
-        return Ok(Link::new(source_side.id.clone(), remote, source_side.generation, true));
+        let mut link = Link::new(source_side.id.clone(), remote, source_side.generation, true);
+        link.remote_outdated = own_side.remote_outdated;
+        return Ok(link);
     }
 
-    check_agents(own)?;
-    if let Some(source_cluster) = source_cluster {
-        check_agents(source_cluster)?;
-    }
+    check_both_sites(own, source_cluster)?;
 
     let id = clock::new_instance().unwrap_or_else(|_| clock::wall().0);
     Ok(Link::new(id, remote, FIRST_GENERATION, true))
@@ -359,18 +362,26 @@ async fn check_clones(
     Ok(())
 }
 
+/// Runs [`check_agents`] for this cluster, and for a source that has agents.
+fn check_both_sites(own: &ClusterSnapshot, source_cluster: Option<&ClusterSnapshot>) -> Result<(), Message> {
+    check_agents(own)?;
+    source_cluster.map_or(Ok(()), check_agents)
+}
+
 /// Fails unless every member has an agent that will honour a link.
 fn check_agents(cluster: &ClusterSnapshot) -> Result<(), Message> {
+    if let Some(why) = versions::outdated_agent(cluster) {
+        return Err(why);
+    }
+
     let topology = findings::topology(cluster)?;
     for name in topology.members.keys() {
         let host = format!("{name} of cluster {}", topology.cluster);
         let agent = findings::agent(cluster, name).map_err(|finding| finding.context(&host))?;
 
-        let is_too_old = agent.fingerprints.is_empty();
-        if is_too_old || agent.mode == Mode::Observe {
+        if agent.mode == Mode::Observe {
             return Err(
-                Message::new(format!("the agent on {host} is too old, or only observes"))
-                    .with_hint("upgrade it, or change that"),
+                Message::new(format!("the agent on {host} only observes")).with_hint("change its failover.mode")
             );
         }
     }
@@ -385,12 +396,14 @@ fn with_standby(config: &Config, topology: &Topology, link: &Link) -> Result<Top
         name: config.cluster.clone(),
         zookeeper: config.zookeeper.hosts.iter().map(ToString::to_string).collect(),
     };
-    let generation = match &topology.link {
-        Some(existing) if existing.id == link.id => existing.generation,
-        _ => link.generation,
-    };
+    let mut active_side = Link::new(link.id.clone(), this_cluster, link.generation, false);
+    if let Some(existing) = &topology.link
+        && existing.id == link.id
+    {
+        active_side.generation = existing.generation;
+        active_side.remote_outdated = existing.remote_outdated;
+    }
 
-    let active_side = Link::new(link.id.clone(), this_cluster, generation, false);
     Ok(Topology {
         link: Some(active_side),
         ..topology.clone()

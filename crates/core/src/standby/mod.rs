@@ -6,12 +6,13 @@
 pub(crate) mod activation;
 mod choice;
 pub mod follow;
-pub(crate) mod gtid_reset;
 pub mod forced;
+pub(crate) mod gtid_reset;
 pub(crate) mod lag;
 pub mod report;
 pub(crate) mod seed;
 pub mod sides;
 pub mod trust;
 pub mod upstream;
+pub mod versions;
 pub mod witness;

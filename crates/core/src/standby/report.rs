@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::choice::{self, Choice};
-use super::{trust, upstream};
+use super::{trust, upstream, versions};
 use crate::context::Context;
 use crate::durability::members::acknowledging_members;
 use crate::eligibility::rehearsals;
@@ -116,11 +116,20 @@ pub(crate) fn of_standby(ctx: &Context<'_>, link: &Link) -> LinkReport {
         && ctx.now.since(leader.first_seen) < MAX_REPORT_AGE
         && let Some(report) = &leader.record.link
     {
-        return report.clone();
+        // An older standby leader does not report its own version as an obstacle.
+        return LinkReport {
+            obstacle: unfinished_upgrade(ctx).or_else(|| report.obstacle.clone()),
+            ..report.clone()
+        };
     }
 
     let problem = Message::new(format!("{} has no working standby leader", link.remote));
     LinkReport::broken(problem.with_hint("run 'status' there"))
+}
+
+/// Describes an agent at either site that is too old for a site switchover, if there is one.
+fn unfinished_upgrade(ctx: &Context<'_>) -> Option<Message> {
+    versions::outdated_agent(&ctx.view.snapshot).or_else(|| versions::outdated_agent(&ctx.view.server.remote.cluster))
 }
 
 /// Explains why there is no recent reading of the other side.
@@ -244,7 +253,7 @@ pub(super) fn ineligible(ctx: &Context<'_>) -> Option<Message> {
         return Some(why.clone().context(subject));
     }
 
-    trust::unverified_data(topology, ctx.me())
+    unfinished_upgrade(ctx).or_else(|| trust::unverified_data(topology, ctx.me()))
 }
 
 /// Returns why a standby whose link has no problem could not take over without a long wait.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::versions;
 use crate::context::Context;
 use crate::decision::{Checked, Outcome};
 use crate::model::link::Link;
@@ -185,6 +186,11 @@ impl Witness {
                 return Some(Duration::ZERO);
             }
             return None;
+        }
+
+        // An older standby leader takes over without waiting for the grace period.
+        if versions::is_remote_outdated(link, &ctx.view.server.remote) {
+            return Some(Duration::ZERO);
         }
 
         // A challenge is our record of a forced promotion there. It tells the standby not to wait for the grace period.

@@ -38,6 +38,7 @@ mod standby;
 mod takeover;
 mod unmanaged;
 mod verification;
+mod versions;
 
 use fixtures::world;
 use mysql_ha_core::model::rule::Rule;

@@ -100,6 +100,10 @@ pub struct Link {
     /// The `standby promote` that this side has seen while no server was writable. Writes then need an answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub challenge: Option<String>,
+    /// The other cluster may have an agent older than 0.4.0, which knows no grace period. A takeover clears this until
+    /// the other cluster is seen as the standby.
+    #[serde(default = "assume_outdated")]
+    pub remote_outdated: bool,
     /// See [`Self::grace`]. It is recorded because both sides must use the same value.
     #[serde(default = "grace_ms")]
     pub grace_ms: u64,
@@ -126,6 +130,11 @@ pub enum GtidReset {
 /// The value is an estimate, because partitioned sites cannot observe each other.
 fn grace_ms() -> u64 {
     60_000
+}
+
+/// Returns [`Link::remote_outdated`] for a record from an older agent, which lacks the field.
+fn assume_outdated() -> bool {
+    true
 }
 
 /// Returns [`Link::unverified`] for a record from an older agent, which lacks the field.
@@ -164,6 +173,7 @@ impl Link {
         Self {
             servers: self.servers.clone(),
             grace_ms: self.grace_ms,
+            remote_outdated: self.remote_outdated && standby,
             unverified,
             ..fresh
         }
@@ -240,6 +250,7 @@ mod tests {
             "link": {"id": "x", "remote": {"kind": "removed"}, "generation": 1, "standby": true, "local": ""},
         });
         let topology: Topology = from_value(old).unwrap();
+        assert!(topology.standby().unwrap().remote_outdated);
         let new = to_value(&topology).unwrap();
         assert_eq!(
             [&new["durability"]["mode"], &new["durability"]["degraded"]],

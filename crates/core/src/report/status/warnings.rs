@@ -15,6 +15,7 @@ use crate::model::reason::Reason;
 use crate::model::records::IneligibleKind;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::readiness;
+use crate::standby::versions;
 
 /// Returns everything that needs attention but causes no harm yet, in the order in which it is shown.
 pub(super) fn all_warnings(
@@ -26,6 +27,7 @@ pub(super) fn all_warnings(
     warnings.extend(overdue_renewal(snapshot, members.all));
     warnings.extend(link.and_then(standby_problem));
     warnings.extend(unmonitored_old_server(snapshot));
+    warnings.extend(outdated_site(snapshot));
 
     for member in members.all {
         if let Some(entry) = &member.maintenance {
@@ -63,6 +65,11 @@ fn standby_problem(link: &LinkStatus) -> Option<Message> {
 
     let problem = link.report.problem.clone()?;
     Some(problem.context("standby"))
+}
+
+/// Warns if the other site may have agents of an older version.
+fn outdated_site(snapshot: &ClusterSnapshot) -> Option<Message> {
+    versions::warning(snapshot.topology.record()?.link.as_ref()?)
 }
 
 /// Warns if the primary cannot monitor the external source that this cluster has replaced.
