@@ -116,7 +116,7 @@ fn agents_restarted_one_by_one_while_a_replica_is_down() {
 }
 
 /// Returns `MYSQL_HA_AGENT_PREVIOUS`, or else the release that `tests/support/previous` builds.
-fn previous_version() -> PathBuf {
+pub(crate) fn previous_version() -> PathBuf {
     let previous = match std::env::var_os("MYSQL_HA_AGENT_PREVIOUS") {
         Some(path) => PathBuf::from(path),
         None => {
@@ -152,7 +152,7 @@ async fn start_with(sandbox: &Sandbox, program: &Path) -> TestBed {
 }
 
 /// Restarts the guard and the agent of `host` with the binary under test.
-async fn upgrade(cluster: &Cluster, host: &str) {
+pub(crate) async fn upgrade(cluster: &Cluster, host: &str) {
     let node = format!("agents/{host}");
     let old = instance_of(cluster, &node).await;
     for kind in [Kind::Guard, Kind::Agent] {

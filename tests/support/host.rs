@@ -95,11 +95,12 @@ impl Host {
 
     /// Like `start`, with another build of the agent or the guard.
     pub fn start_build(&self, kind: Kind, program: &Path) {
+        assert!(!self.is_running(kind), "{kind:?} on {} is already running", self.name);
+
         let arguments = &self.launches[kind as usize].arguments;
         let process = self.spawn(kind, program, arguments, &[]);
 
-        let previous = self.processes()[kind as usize].replace(process);
-        assert!(previous.is_none(), "{kind:?} was already started");
+        self.processes()[kind as usize] = Some(process);
     }
 
     /// Starts `program` in the host's namespaces, with its output in the log of `kind`.

@@ -1,7 +1,7 @@
 //! Runs subcommands of the binary under test on a host.
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -86,6 +86,23 @@ impl Cluster {
     pub async fn subcommand_within(&self, host: &str, args: &[&str], limit: Duration) -> CommandOutput {
         self.output_of(host, &self.subcommand_line(host, args), Stdio::null(), limit)
             .await
+    }
+
+    /// Like [`Self::subcommand_within`], with another build of the program.
+    pub async fn subcommand_of_build(
+        &self,
+        program: &Path,
+        host: &str,
+        args: &[&str],
+        limit: Duration,
+    ) -> CommandOutput {
+        let mut line = self.subcommand_line(host, args);
+        for word in &mut line {
+            if self.options.binary.as_os_str() == word.as_str() {
+                *word = program.display().to_string();
+            }
+        }
+        self.output_of(host, &line, Stdio::null(), limit).await
     }
 
     /// Like [`Self::subcommand`], with `input` in a pipe on stdin. It must fit the pipe's buffer.

@@ -1,5 +1,6 @@
 //! Two linked clusters under writes, and the checks that end their tests.
 
+use std::path::Path;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -33,6 +34,10 @@ pub(super) async fn command(cluster: &Cluster, line: &str) -> CommandOutput {
 }
 
 pub(super) async fn command_on(cluster: &Cluster, host: &str, line: &str) -> CommandOutput {
+    command_of_build(cluster, &cluster.options.binary, host, line).await
+}
+
+pub(super) async fn command_of_build(cluster: &Cluster, program: &Path, host: &str, line: &str) -> CommandOutput {
     let units = async {
         while line.contains("follow") || line.contains("--clone") || line.contains("--discard") {
             cluster.hosts.iter().for_each(|host| host.start_if_ended(Kind::Mysqld));
@@ -42,7 +47,7 @@ pub(super) async fn command_on(cluster: &Cluster, host: &str, line: &str) -> Com
     };
     let arguments: Vec<&str> = line.split_whitespace().collect();
     let output = tokio::select! {
-        output = cluster.subcommand_within(host, &arguments, LIMIT * 3) => output,
+        output = cluster.subcommand_of_build(program, host, &arguments, LIMIT * 3) => output,
         never = units => never,
     };
     println!("{host}$ {line}\n{}{}", output.stderr, output.stdout);
@@ -110,6 +115,12 @@ pub(super) async fn is_ready(cluster: &Cluster) -> Result<(), String> {
 
 /// Empties the servers of `cluster`, and starts its agents.
 pub(super) async fn start_empty(cluster: &Cluster) {
+    drop_application(cluster).await;
+    cluster.start_agents();
+    at_rest(cluster, &cluster.hosts[0].name).await;
+}
+
+pub(super) async fn drop_application(cluster: &Cluster) {
     for host in &cluster.hosts {
         let read_only: bool = host.value("SELECT @@super_read_only").await;
         let restore = format!("SET GLOBAL super_read_only={read_only}");
@@ -121,8 +132,6 @@ pub(super) async fn start_empty(cluster: &Cluster) {
         ];
         host.execute(&[&statements[..], &[&restore]].concat()).await;
     }
-    cluster.start_agents();
-    at_rest(cluster, &cluster.hosts[0].name).await;
 }
 
 /// Creates the replication accounts of `standby` on `source`.

@@ -3,13 +3,14 @@
 mod bed;
 mod data;
 mod faults;
+mod grace;
 mod kept_data;
 mod lag;
-mod grace;
 mod reads;
 mod relay_log;
 mod setup;
 mod takeover;
+mod versions;
 
 use std::time::{Duration, Instant};
 
