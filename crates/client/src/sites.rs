@@ -91,9 +91,16 @@ pub(super) fn merged(chosen: usize, topology: &Topology, sites: &[Option<&Topolo
         .primary
         .as_ref()
         .map(|name| member_name(chosen, &topology.cluster, name));
+
+    let mut durability = topology.durability.clone();
+    for name in durability.sync.iter_mut().chain(&mut durability.retiring) {
+        *name = member_name(chosen, &topology.cluster, name);
+    }
+
     Topology {
         primary,
         members,
+        durability,
         ..topology.clone()
     }
 }
@@ -117,6 +124,13 @@ mod tests {
             "last_writer": null, "durability": {"mode": "async", "sync_replicas": 1}, "link": link,
         });
         (text != "-").then(|| serde_json::from_value(topology).unwrap())
+    }
+
+    #[test]
+    fn the_sync_set_has_the_names_that_clients_use() {
+        let mut other = site("2 active").unwrap();
+        other.durability.sync = vec!["db5".into()];
+        assert_eq!(merged(OTHER, &other, &[None, Some(&other)]).durability.sync, ["c/db5"]);
     }
 
     #[test]
