@@ -56,6 +56,13 @@ pub(super) async fn prove(
         None => check_own_data(restorer).await?,
     };
 
+    if let Some(forgotten) = &findings::topology(&restorer.cluster())?.forgotten
+        && forgotten.are_in(&backup)
+    {
+        let problem = "the backup is older than 'standby follow --keep-data', which has reset the GTIDs".to_owned();
+        return Err(RestoreError::obstacle(problem, "use a newer backup"));
+    }
+
     let continues_earlier_restore = restorer.recorded_restore().is_some() && dump.is_none();
     let is_past_target = matches!(target, Target::Gtid(gtid) if backup.contains(gtid));
     if continues_earlier_restore && is_past_target {

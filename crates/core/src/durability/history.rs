@@ -106,6 +106,7 @@ impl History {
         }
 
         self.compare_and_advance(ctx, facts);
+        self.is_broken |= has_forgotten_gtids(ctx);
     }
 
     /// Checks a new reading against the baseline, and then makes it the baseline.
@@ -219,6 +220,19 @@ impl History {
     }
 }
 
+/// Returns whether the local server's data dates from before the cluster became a standby and reset its GTIDs.
+fn has_forgotten_gtids(ctx: &Context<'_>) -> bool {
+    let Some(facts) = ctx.facts() else { return false };
+    let Some(topology) = ctx.topology() else { return false };
+    let Some(forgotten) = &topology.record.forgotten else {
+        return false;
+    };
+
+    // Until the cluster has moved on, such GTIDs are errant like any others.
+    let has_moved_on = !forgotten.before.contains(&topology.record.durability.floor);
+    has_moved_on && !ctx.writable() && forgotten.are_in(&facts.executed)
+}
+
 /// Returns whether a clone or a restore is replacing the local server's data.
 fn is_replacing_data(ctx: &Context<'_>) -> bool {
     ctx.view.server.clone_record.is_some() || ctx.is_restoring()
@@ -329,6 +343,7 @@ pub(crate) fn on_primary(ctx: &Context<'_>, history: &mut History, sync: &mut Sy
     next.detach_all_but(ctx.me());
     next.durability.degraded = is_lossless;
     next.durability.floor = GtidSet::new();
+    next.forgotten = None;
 
     let is_recorded = next == topology.record;
     if is_recorded {
@@ -407,6 +422,12 @@ pub(crate) fn on_replica(ctx: &Context<'_>) -> Option<Outcome> {
     if topology.record.is_detached(primary) {
         let why = format!("not replicating: the GTID history of {primary} was reset");
         return Some(refuse(why.into()));
+    }
+    if has_forgotten_gtids(ctx) {
+        let why = Message::new(
+            "not replicating: this data is older than 'standby follow --keep-data', which has reset the GTIDs",
+        );
+        return Some(refuse(why.with_hint("run 'mysql-ha-agent rejoin --clone' here")));
     }
     if !ctx.is_detached() {
         return None;

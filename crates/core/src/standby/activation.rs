@@ -341,6 +341,12 @@ pub(crate) fn activate(ctx: &Context<'_>, next: &mut Topology, _: &Takeover<'_>)
         *link = sides::activated(link, other);
     }
 
+    // If the source has sent nothing since the reset, our own members would look like copies from before it.
+    if let Some(facts) = ctx.facts() {
+        next.forgotten
+            .take_if(|forgotten| forgotten.before.contains(&facts.executed));
+    }
+
     let durability = &mut next.durability;
     if durability.mode == DurabilityMode::Standby {
         let has_enough = durability.is_enough(acknowledging_members(ctx, durability).count());

@@ -115,6 +115,12 @@ pub fn check_gtid_reset(sides: &Sides<'_>, topology: &Topology) -> Result<(), Me
             .with_hint("set SOURCE_DELAY=0 there until this command has finished"));
         }
 
+        let is_available = sides.healthy_server(name).is_some() && member.state != MemberState::Na;
+        if !is_available && !topology.is_detached(name) {
+            let why = Message::new(format!("{name} is not in service, and all members must catch up first"));
+            return Err(why.with_hint("see 'mysql-ha-agent status'"));
+        }
+
         let is_leader = topology.primary.as_ref() == Some(name);
         if is_leader && (!candidates::allows_promotion(agent) || sides.own.pause.present().is_some()) {
             return Err(Message::new(format!("{name} could not become the standby leader"))
@@ -261,6 +267,7 @@ pub(super) fn end_history(topology: &mut Topology) -> BTreeSet<String> {
     topology.last_writer = None;
     topology.handover = None;
     topology.kept_since = None;
+    topology.forgotten = None;
     topology.lost = GtidSet::new();
     topology.durability = Durability::without_members(DurabilitySettings {
         durability: topology.durability.mode,

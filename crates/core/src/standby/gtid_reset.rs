@@ -10,7 +10,7 @@ use crate::decision::{Checked, Outcome};
 use crate::model::action::{MysqlAction, MysqlKind, Op, Purpose};
 use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::gtid::GtidSet;
-use crate::model::link::{GtidReset, Link};
+use crate::model::link::{ForgottenGtids, GtidReset, Link};
 use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{Role, Topology};
@@ -51,9 +51,11 @@ fn plan(ctx: &Context<'_>, topology: &Topology, link: &Link, since: Moment) -> C
         let members = follow::end_history(&mut next);
         next.last_writer = Some(ctx.me().to_owned());
         next.durability.floor = after.clone();
-        link.gtid_reset = Some(GtidReset::Running {
+        next.forgotten = Some(ForgottenGtids {
             before: before.clone(),
             after,
+        });
+        link.gtid_reset = Some(GtidReset::Running {
             pending: &members - &topology.detached,
         });
     }
@@ -117,9 +119,10 @@ fn check_members_have(ctx: &Context<'_>, topology: &Topology, gtids: &GtidSet) -
 /// Returns what a member does until it has reset its GTIDs. `None` unless that is due.
 pub(crate) fn step(ctx: &Context<'_>) -> Option<Outcome> {
     let topology = ctx.topology()?;
-    let Some(GtidReset::Running { before, after, pending }) = &ctx.standby()?.gtid_reset else {
+    let Some(GtidReset::Running { pending }) = &ctx.standby()?.gtid_reset else {
         return None;
     };
+    let ForgottenGtids { before, after } = topology.record.forgotten.as_ref()?;
     let uuid = &ctx.member()?.server_uuid;
     if !pending.contains(uuid) {
         return None;
@@ -174,7 +177,7 @@ fn reset(ctx: &Context<'_>, facts: &ServerFacts, after: &GtidSet) -> Outcome {
 fn without_pending(topology: &Topology, uuid: &str) -> Topology {
     let mut next = topology.clone();
     if let Some(link) = &mut next.link
-        && let Some(GtidReset::Running { pending, .. }) = &mut link.gtid_reset
+        && let Some(GtidReset::Running { pending }) = &mut link.gtid_reset
     {
         pending.remove(uuid);
         if !topology

@@ -6,7 +6,7 @@ use fixtures::world::{NOW, World, address, gtids, names, primary, promoted, repl
 use mysql_ha_core::context::Context;
 use mysql_ha_core::model::action::MysqlKind;
 use mysql_ha_core::model::gtid::GtidSet;
-use mysql_ha_core::model::link::{GtidReset, Link, Remote};
+use mysql_ha_core::model::link::{ForgottenGtids, GtidReset, Link, Remote};
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{DurabilityMode, Progress, Sent, SwitchoverRequest};
 use mysql_ha_core::model::remote::{RemoteServer, RemoteView};
@@ -142,13 +142,15 @@ pub(crate) fn scenarios(case: &mut impl FnMut(Rule, &'static str, &'static str, 
     ] {
         let mut own = link(1, true);
         own.gtid_reset = Some(GtidReset::Running {
-            before: gtids(9),
-            after: gtids(3),
             pending: [uuid("db2")].into(),
         });
 
         let mut world = replica();
         world.topology().link = Some(own);
+        world.topology().forgotten = Some(ForgottenGtids {
+            before: gtids(9),
+            after: gtids(3),
+        });
         world.topology().detached.insert(uuid("db2"));
         world.facts().executed = executed;
         world.facts().channel = None;
@@ -163,6 +165,27 @@ pub(crate) fn scenarios(case: &mut impl FnMut(Rule, &'static str, &'static str, 
             })
         })
     });
+}
+
+#[test]
+fn data_from_before_a_gtid_reset_never_replicates() {
+    let with_reset = |last_forgotten| {
+        let mut world = replica();
+        let newer: GtidSet = format!("{}:1", uuid("db9")).parse().unwrap();
+        world.topology().durability.floor = newer;
+        world.topology().forgotten = Some(ForgottenGtids {
+            before: gtids(last_forgotten),
+            after: GtidSet::new(),
+        });
+        world
+    };
+    assert_ne!(with_reset(1).step().rule, Rule::Detach);
+    assert_eq!(with_reset(100).step().rule, Rule::Detach);
+
+    let mut removed = with_reset(100);
+    removed.topology().members.remove("db2");
+    removed.facts().semi_sync.replica = None;
+    assert!(removed.step().outcome.detail.text().contains("has reset the GTIDs"));
 }
 
 /// db2 is a replica of a source whose standby has never answered.

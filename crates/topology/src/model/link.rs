@@ -115,15 +115,29 @@ pub struct Link {
 pub enum GtidReset {
     /// The standby leader waits until all members have the same transactions.
     Requested,
-    /// Each member replaces its executed set, and is detached until then.
+    /// Each member replaces its executed set as `Topology::forgotten` says, and is detached until then.
     Running {
-        /// The executed set that all members had.
-        before: GtidSet,
-        /// The part of it that has come from the source.
-        after: GtidSet,
         /// The `server_uuid` of each member that has not finished.
         pending: BTreeSet<String>,
     },
+}
+
+/// What a [`GtidReset`] has changed. MySQL assigns the forgotten GTIDs again, to other transactions.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ForgottenGtids {
+    /// The executed set that all members had.
+    pub before: GtidSet,
+    /// The part of it that has come from the source.
+    pub after: GtidSet,
+}
+
+impl ForgottenGtids {
+    /// Returns whether a server or a backup with this `executed` set dates from before the reset, and would skip those
+    /// other transactions. A later copy has newer transactions of the source before it has any of them.
+    #[must_use]
+    pub fn are_in(&self, executed: &GtidSet) -> bool {
+        self.before.contains(executed) && !self.after.contains(executed)
+    }
 }
 
 /// Returns the default of [`Link::grace`], which outlasts a failover that coincides with a ZooKeeper leader election.

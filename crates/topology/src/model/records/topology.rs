@@ -9,7 +9,7 @@ use super::durability::{Durability, DurabilityMode};
 use super::serde_helpers::{counter, is_false};
 use super::verification::Verification;
 use crate::model::gtid::GtidSet;
-use crate::model::link::Link;
+use crate::model::link::{ForgottenGtids, Link};
 use crate::model::reason::Reason;
 use crate::model::time::Wall;
 use crate::model::unverified::Unverified;
@@ -69,6 +69,9 @@ pub struct Topology {
     /// The link to this cluster's source or standby, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link: Option<Link>,
+    /// The GTIDs that this cluster has given up to become a standby, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forgotten: Option<ForgottenGtids>,
     /// What `verify` has found, by member (`core::verification`).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub verification: BTreeMap<String, Verification>,
@@ -138,6 +141,7 @@ impl Topology {
             handover: None,
             forced: None,
             kept_since: None,
+            forgotten: None,
             draining: false,
             lost: GtidSet::new(),
             filters: Vec::new(),
