@@ -80,7 +80,9 @@ fn lag(replica: &RemoteServer) -> Duration {
 /// Returns the address of the server to which the standby leader has last failed to connect, if any.
 fn unreachable_upstream<'a>(ctx: &Context<'a>) -> Option<&'a str> {
     let attempts = ctx.attempts(MysqlKind::FollowSource);
-    if attempts.failure().is_some() {
+    let is_receiving = ctx.channel().is_some_and(|channel| channel.io == IoThread::Yes);
+    let deserves_another_try = is_receiving && attempts.is_due(retry::FOLLOW_SLOWLY);
+    if attempts.failure().is_some() && !deserves_another_try {
         return ctx.view.server.actions.failed_upstream.as_deref();
     }
 

@@ -175,11 +175,10 @@ pub(crate) fn problem(ctx: &Context<'_>, link: &Link) -> Option<Message> {
     if upstream::is_connected(ctx) {
         return None;
     }
-    if remote.head.is_some()
-        && ctx
-            .facts()
-            .is_some_and(|facts| choice::choose(ctx, facts) == Choice::AwaitReplica)
-    {
+
+    let has_applier_error = ctx.channel().is_some_and(|channel| !channel.sql_error.is_empty());
+    let choice = ctx.facts().map(|facts| choice::choose(ctx, facts));
+    if choice == Some(Choice::AwaitReplica) && remote.head.is_some() && !has_applier_error {
         let text = format!(
             "the standby lags until a replica of {name} is available, because a failover there could discard what the \
              primary sends"

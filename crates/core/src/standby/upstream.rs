@@ -75,6 +75,17 @@ pub(crate) fn follow(ctx: &Context<'_>, link: &Link) -> Option<Outcome> {
         Choice::Primary => None,
         Choice::AwaitReplica => return leave_unsafe_upstream(ctx),
     };
+
+    // A failed change of source leaves the channel running.
+    let attempts = ctx.attempts(MysqlKind::FollowSource);
+    let has_failed = attempts.failure().is_some();
+    if has_failed
+        && upstream_replica.is_some()
+        && let Some(outcome) = leave_unsafe_upstream(ctx)
+    {
+        return Some(outcome);
+    }
+
     let wanted = upstream_replica.as_ref().unwrap_or(&source.address);
     let is_replicating = is_connected(ctx);
     let has_wanted_source = ctx.channel().is_some_and(|channel| channel.source == *wanted);
@@ -87,8 +98,6 @@ pub(crate) fn follow(ctx: &Context<'_>, link: &Link) -> Option<Outcome> {
         return disable_semi_sync(facts);
     }
 
-    let attempts = ctx.attempts(MysqlKind::FollowSource);
-    let has_failed = attempts.failure().is_some();
     let retry = if has_errant || (is_replicating && has_failed) {
         retry::FOLLOW_SLOWLY
     } else if has_wanted_source {
