@@ -26,7 +26,7 @@ use mysql_ha_core::model::message::Message;
 use crate::mysql::connection::dialect::Version;
 use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, UTF8, identifier, literal};
-use crate::mysql::replication::heartbeat_table::{self, COLUMNS};
+use crate::mysql::replication::heartbeat_table::{self, COLUMNS, EVENT_ROWS};
 use crate::mysql::sessions::unlogged::DISABLE_LOGGING;
 
 /// The backup lock is released after this time, so that many events delay neither DDL nor an eviction for long.
@@ -48,10 +48,6 @@ const EVENTS: &str = "SELECT EVENT_SCHEMA AS db, EVENT_NAME AS name, DEFINER AS 
 const NOT_ENABLED: &str = "SELECT EVENT_SCHEMA AS db, EVENT_NAME AS name, \
      STATUS = 'DISABLED' OR ORIGINATOR = @@server_id AS disabled_manually FROM information_schema.EVENTS \
      WHERE STATUS <> 'ENABLED'";
-
-/// The number of rows that every cluster reserves for disabled events, so that recording one is an update
-/// ([`heartbeat_table`]). More rows are added if they are needed.
-const RESERVED_ROWS: usize = 32;
 
 /// The event rows of the heartbeat table. In a row that records a disabled event, `epoch` is 1.
 struct Records {
@@ -119,7 +115,7 @@ pub async fn record_disabled(conn: &mut LazyConnection, schema: &str, limit: Dur
 fn updated(recorded: &Records, disabled: &BTreeSet<String>, replica_disabled: &BTreeSet<String>) -> Option<Records> {
     let not_processed_yet = &recorded.disabled & replica_disabled;
     let disabled = disabled | &not_processed_yet;
-    let rows = recorded.rows.max(disabled.len()).max(RESERVED_ROWS);
+    let rows = recorded.rows.max(disabled.len()).max(EVENT_ROWS);
 
     if rows == recorded.rows && disabled == recorded.disabled {
         return None;
@@ -391,7 +387,7 @@ mod tests {
 
     fn records<const N: usize>(names: [&str; N]) -> Records {
         Records {
-            rows: RESERVED_ROWS,
+            rows: EVENT_ROWS,
             disabled: events(names),
         }
     }
@@ -404,7 +400,7 @@ mod tests {
 
         let next = updated(&recorded, &events(["b", "c"]), &none).unwrap();
         assert_eq!(next.disabled, events(["b", "c"]));
-        assert_eq!(next.rows, RESERVED_ROWS);
+        assert_eq!(next.rows, EVENT_ROWS);
     }
 
     #[test]
@@ -414,7 +410,7 @@ mod tests {
             rows: 0,
             disabled: events([]),
         };
-        assert_eq!(updated(&new_table, &none, &none).unwrap().rows, RESERVED_ROWS);
+        assert_eq!(updated(&new_table, &none, &none).unwrap().rows, EVENT_ROWS);
 
         let many = (0..100).map(|number| number.to_string()).collect();
         let grown = updated(&records([]), &many, &none).unwrap();

@@ -1,17 +1,15 @@
-//! The actions on heartbeats: opening their connection, reconciling errant ones (`core::roles::replica::heartbeats`),
-//! and letting the applier past them.
+//! Opens heartbeat connections, and reconciles errant heartbeats (`core::roles::replica::heartbeats`).
 
 use std::time::Duration;
 
 use mysql_ha_core::model::gtid::GtidSet;
 
 use super::control::{Control, READING_GTIDS};
-use super::disable_writes;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
 use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{Connection, LazyConnection, STATEMENT_TIMEOUT, literal, within};
-use crate::mysql::replication::heartbeat_table::{self, Conflict};
+use crate::mysql::replication::heartbeat_table;
 
 /// Timeout for all commits together. One that waits for semi-sync continues on the server, and a retry skips it.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -66,35 +64,4 @@ pub(crate) async fn commit_on_primary(
     within(COMMIT_TIMEOUT, address, commit_all)
         .await
         .doing("committing this server's heartbeats on the primary")
-}
-
-/// Resolves a conflict in the heartbeat table, if that has stopped the applier. `address` is the primary's.
-pub(super) async fn resolve_conflict(
-    control: &mut Control,
-    address: &str,
-    server_uuid: &str,
-) -> Result<(), ControlError> {
-    const DOING: &str = "completing the heartbeat table";
-
-    let Some(conflict) = Conflict::read(&mut control.conn, &control.settings.schema)
-        .await
-        .doing(DOING)?
-    else {
-        return Ok(());
-    };
-
-    // A blocker would keep `super_read_only` from being restored.
-    disable_writes::check_blockers(control).await?;
-    let primary = control.connect_to(address, server_uuid).await?;
-    let local = Connection::open(control.conn.target(), STATEMENT_TIMEOUT)
-        .await
-        .doing(DOING)?;
-
-    tracing::info!(
-        event = "super_read_only_lifted",
-        "briefly disabling super_read_only to complete the heartbeat table; read_only stays ON"
-    );
-    heartbeat_table::resolve(&conflict, local, primary, &control.settings.schema)
-        .await
-        .doing(DOING)
 }

@@ -17,6 +17,7 @@ pub mod enable_writes;
 pub mod events;
 mod fetch;
 pub(crate) mod flushing;
+mod heartbeat_conflict;
 pub(super) mod heartbeats;
 pub(crate) mod no_ops;
 mod partial_transaction;
@@ -76,6 +77,7 @@ impl Control {
                 Ok(ActionResult::Done)
             }
             MysqlAction::StartApplier => {
+                heartbeat_conflict::resolve(self, None).await?;
                 self.start_applier().await?;
                 self.unblock_applier().await
             }

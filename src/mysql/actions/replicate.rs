@@ -13,7 +13,7 @@ pub(crate) use super::change_source::new_channel_statement;
 use super::change_source::{Account, POLL, Route, ensure_source};
 use super::compare::{connect_to_compare, connect_to_other_site, errant_gtids, gtids_to_compare};
 use super::control::{Control, applier_error};
-use super::{disable_writes, heartbeats, relay_log};
+use super::{disable_writes, heartbeat_conflict, relay_log};
 use crate::mysql::connection::STATEMENT_TIMEOUT;
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
 use crate::mysql::connection::queries::Queries;
@@ -63,7 +63,7 @@ pub(super) async fn replicate(
 
     let has_applier_error = control.channel().await?.is_some_and(|channel| channel.sql_errno != 0);
     if has_applier_error {
-        heartbeats::resolve_conflict(control, address, server_uuid).await?;
+        heartbeat_conflict::resolve(control, Some(address)).await?;
 
         let missing = relay_log::reset_if_damaged(control, address, server_uuid).await?;
         if !missing.is_empty() {

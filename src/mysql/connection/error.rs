@@ -52,6 +52,8 @@ pub(crate) mod code {
     /// ER_PLUGIN_IS_NOT_LOADED.
     pub(crate) const PLUGIN_NOT_LOADED: u16 = 1524;
     pub(crate) const NO_SUCH_DATABASE: u16 = 1049;
+    pub(crate) const KEY_NOT_FOUND: u16 = 1032;
+    pub(crate) const DUPLICATE_ENTRY: u16 = 1062;
     pub(crate) const PARSE_ERROR: u16 = 1064;
     pub(crate) const NO_SUCH_THREAD: u16 = 1094;
     pub(crate) const NO_SUCH_TABLE: u16 = 1146;

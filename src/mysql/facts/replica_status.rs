@@ -92,7 +92,7 @@ async fn use_worker_error(
     channel.sql_errno = worker.number_as("code").unwrap_or(0);
     channel.sql_error = applier_error(channel.sql_errno, &message);
     channel.worker_table_dropped = is_worker_table_dropped(channel.sql_errno, &message);
-    channel.heartbeat_conflict = Conflict::parse(&message, schema).is_some();
+    channel.heartbeat_conflict = Conflict::parse(channel.sql_errno, &message, schema).is_some();
     Ok(())
 }
 

@@ -13,7 +13,7 @@
 //! A server can still lack the whole table, or be at a position before the rows were inserted. Only its applier can
 //! tell which rows the next transaction expects, so [`resolve`] acts on the applier's error.
 
-use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::error::{MysqlError, OrEmpty, code};
 use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{Connection, Row, STATEMENT_TIMEOUT, identifier, literal};
 use crate::mysql::sessions::unlogged::DISABLE_LOGGING;
@@ -21,6 +21,9 @@ use crate::os::clock;
 
 /// The columns, in the order of every `VALUES` list.
 pub(crate) const COLUMNS: &str = "(server_uuid, name, epoch, sequence, written_at)";
+
+/// The number of rows that every cluster reserves for disabled events. More are added if they are needed.
+pub(crate) const EVENT_ROWS: usize = 32;
 
 /// An SQL expression for the UUID of the server that wrote a heartbeat row.
 pub(crate) const WRITER: &str = "IF(server_uuid = 'primary', CONVERT(RIGHT(name, 36) USING ascii), server_uuid)";
@@ -69,45 +72,53 @@ pub(crate) enum Conflict {
 }
 
 impl Conflict {
-    /// Returns the conflict that an applier's error `message` describes. `None` for any other error.
-    pub(crate) fn parse(message: &str, schema: &str) -> Option<Self> {
+    /// Returns the conflict that an applier's error describes, or `None`. It uses only the parts of `message` that
+    /// `lc_messages` does not translate.
+    pub(crate) fn parse(number: u32, message: &str, schema: &str) -> Option<Self> {
         // With `lower_case_table_names`, MySQL prints the schema in lower case.
         let message = message.to_lowercase();
         let schema = schema.to_lowercase();
         let on_table = format!("event on table {schema}.heartbeat; ");
 
-        if let Some((_, rest)) = message.split_once(&format!("{on_table}duplicate entry '")) {
-            let (key, _) = rest.split_once('\'')?;
-            return Some(Self::Duplicate { key: key.to_owned() });
-        }
-
-        let signs = [
-            format!("{on_table}can't find record"),
-            format!("table '{schema}.heartbeat' doesn't exist"),
-            format!("unknown database '{schema}'"),
-        ];
-        signs.iter().any(|sign| message.contains(sign)).then_some(Self::Missing)
+        let subject = match u16::try_from(number).ok()? {
+            code::DUPLICATE_ENTRY => {
+                let (_, rest) = message.split_once(&on_table)?;
+                let key = rest.split('\'').nth(1)?.to_owned();
+                return Some(Self::Duplicate { key });
+            }
+            code::KEY_NOT_FOUND => on_table,
+            code::NO_SUCH_TABLE => format!("'{schema}.heartbeat'"),
+            code::NO_SUCH_DATABASE => format!("'{schema}'"),
+            _ => return None,
+        };
+        message.contains(&subject).then_some(Self::Missing)
     }
 
     /// Returns the conflict that has stopped an applier of this server, if any.
     pub(crate) async fn read(connection: &mut impl Queries, schema: &str) -> Result<Option<Self>, MysqlError> {
-        const SQL: &str = "SELECT LAST_ERROR_MESSAGE FROM performance_schema.replication_applier_status_by_worker";
+        const SQL: &str = "SELECT LAST_ERROR_NUMBER AS code, LAST_ERROR_MESSAGE AS message \
+             FROM performance_schema.replication_applier_status_by_worker";
 
-        let messages = connection.first_column(SQL, STATEMENT_TIMEOUT).await?;
-        Ok(messages.iter().find_map(|message| Self::parse(message, schema)))
+        // A missing privilege must not keep the caller from restarting the applier.
+        let workers = connection
+            .query(SQL, STATEMENT_TIMEOUT)
+            .await
+            .or_empty_if(|error| error.code().is_some())?;
+        let conflict_of = |worker: &Row| Self::parse(worker.number_as("code")?, &worker.lossy_text("message"), schema);
+        Ok(workers.iter().find_map(conflict_of))
     }
 }
 
 /// Changes the heartbeat table of the read-only server `local`, without logging, so that its applier can continue.
-/// `source` is a server that has the failed transaction. `read_only` stays on throughout.
+/// `source` is a server that has the failed transaction, if one is known. `read_only` stays on throughout.
 pub(crate) async fn resolve(
     conflict: &Conflict,
     mut local: Connection,
-    mut source: Connection,
+    source: Option<Connection>,
     schema: &str,
 ) -> Result<(), MysqlError> {
     let statements = match conflict {
-        Conflict::Missing => copy_statements(&mut source, schema).await?,
+        Conflict::Missing => copy_statements(source, schema).await?,
         Conflict::Duplicate { key } => vec![delete_statement(schema, key)],
     };
 
@@ -120,17 +131,26 @@ pub(crate) async fn resolve(
     changed.and(restored)
 }
 
-/// Returns the statements that create the table, and add the rows of `source` that it lacks.
-async fn copy_statements(source: &mut Connection, schema: &str) -> Result<Vec<String>, MysqlError> {
+/// Returns the statements that create the table, and add the rows that it lacks: those of `source`, or the usual ones.
+async fn copy_statements(source: Option<Connection>, schema: &str) -> Result<Vec<String>, MysqlError> {
     let table = format!("{}.heartbeat", identifier(schema));
-    let sql = format!("SELECT server_uuid, name, epoch FROM {table}");
-    let rows = source.rows(&sql, STATEMENT_TIMEOUT).await?;
+
+    let mut values = Vec::new();
+    if let Some(mut source) = source {
+        let sql = format!("SELECT server_uuid, name, epoch FROM {table}");
+        values.extend(source.rows(&sql, STATEMENT_TIMEOUT).await?.iter().map(copied_values));
+    }
+    if values.is_empty() {
+        let event_keys = (1..=EVENT_ROWS).map(|number| format!("event-{number}"));
+        let keys = event_keys.chain(["primary".to_owned()]);
+        values.extend(keys.map(|key| format!("('{key}', '', 0, 0, UTC_TIMESTAMP(6))")));
+    }
 
     let mut statements = Vec::from(create_statements(schema));
-    if !rows.is_empty() {
-        let values = Vec::from_iter(rows.iter().map(copied_values)).join(", ");
-        statements.push(format!("INSERT IGNORE INTO {table} {COLUMNS} VALUES {values}"));
-    }
+    statements.push(format!(
+        "INSERT IGNORE INTO {table} {COLUMNS} VALUES {}",
+        values.join(", ")
+    ));
     Ok(statements)
 }
 
@@ -159,36 +179,22 @@ mod tests {
 
     #[test]
     fn only_errors_on_the_heartbeat_table_are_conflicts() {
-        let duplicate = Conflict::Duplicate { key: "primary".into() };
-        let cases = [
+        let missing = [
             (
-                "Update_rows event on table ha.heartbeat; Can't find record in 'heartbeat'",
-                Some(Conflict::Missing),
+                1032,
+                "Update_rows event on table ha.heartbeat; Kann Datensatz nicht finden",
             ),
-            (
-                "Error executing row event: 'Unknown database 'ha''",
-                Some(Conflict::Missing),
-            ),
-            (
-                "Error executing row event: 'Table 'ha.heartbeat' doesn't exist'",
-                Some(Conflict::Missing),
-            ),
-            (
-                "Write_rows event on table ha.heartbeat; Duplicate entry 'primary' for key",
-                Some(duplicate),
-            ),
-            (
-                "Update_rows event on table ha.heartbeat; Lock wait timeout exceeded",
-                None,
-            ),
-            (
-                "Update_rows event on table alpha.heartbeat; Can't find record in 'heartbeat'",
-                None,
-            ),
+            (1049, "Error executing row event: 'Unknown database 'ha''"),
+            (1146, "Error executing row event: 'Table 'ha.heartbeat' doesn't exist'"),
         ];
-
-        for (message, expected) in cases {
-            assert_eq!(Conflict::parse(message, "HA"), expected, "{message}");
+        for (number, message) in missing {
+            assert_eq!(Conflict::parse(number, message, "HA"), Some(Conflict::Missing));
+            assert_eq!(Conflict::parse(number, message, "a"), None);
+            assert_eq!(Conflict::parse(1205, message, "ha"), None);
         }
+
+        let message = "Write_rows event on table ha.heartbeat; Duplicate entry 'primary' for key 'heartbeat.PRIMARY'";
+        let duplicate = Conflict::Duplicate { key: "primary".into() };
+        assert_eq!(Conflict::parse(1062, message, "ha"), Some(duplicate));
     }
 }

@@ -235,7 +235,7 @@ impl Server {
 
         let local = Connection::open(self.admin(), STATEMENT_TIMEOUT).await?;
         let source = Connection::open(source, STATEMENT_TIMEOUT).await?;
-        heartbeat_table::resolve(&conflict, local, source, schema).await?;
+        heartbeat_table::resolve(&conflict, local, Some(source), schema).await?;
         Ok(true)
     }
 

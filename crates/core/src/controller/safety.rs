@@ -182,7 +182,8 @@ pub(super) fn writable_without_lease(
 /// Returns whether the running action may be changing the heartbeat table, before it restarts the applier.
 fn is_resolving_heartbeat_conflict(ctx: &Context<'_>) -> bool {
     let has_conflict = ctx.channel().is_some_and(|channel| channel.heartbeat_conflict);
-    has_conflict && ctx.actions().running.is_some_and(MysqlKind::restarts_replication)
+    let starts_applier = |kind: MysqlKind| kind == MysqlKind::StartApplier || kind.restarts_replication();
+    has_conflict && ctx.actions().running.is_some_and(starts_applier)
 }
 
 /// Fences a server that must not be writable, giving the most specific reason that applies.
