@@ -25,8 +25,8 @@ const SILENT_AFTER: Duration = Duration::from_secs(2);
 const GREETING_TIMEOUT: Duration = Duration::from_secs(300);
 /// The delay between two connections to one server.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// How often [`Reachability::probe_all`] probes a server that this client does not use. The default of
-/// `max_connect_errors` is 100.
+/// How often [`Reachability::probe_all`] probes a server that this client does not use, unless the reads depend on
+/// that server. The default of `max_connect_errors` is 100.
 const MAX_PROBES: u32 = 10;
 
 /// Which of the tracked servers are silent. A server counts as answering until a probe has failed.
@@ -49,6 +49,14 @@ struct Server {
 impl Server {
     fn is_silent(&self) -> bool {
         self.is_silent.load(Ordering::Relaxed)
+    }
+
+    fn is_being_probed(&self) -> bool {
+        self.probe.as_ref().is_some_and(|task| !task.0.is_finished())
+    }
+
+    fn has_probes_left(&self) -> bool {
+        self.probes < MAX_PROBES
     }
 }
 
@@ -107,16 +115,21 @@ impl Reachability {
         let mut servers = locked(&self.servers);
         let Some(server) = servers.get_mut(address) else { return };
 
-        if server.probe.as_ref().is_none_or(|task| task.0.is_finished()) {
+        if !server.is_being_probed() {
             self.start_probe(address, server);
         }
     }
 
-    /// Probes every server that has no probe under way.
+    /// Probes every server that has no probe under way. Servers that have had [`MAX_PROBES`] are probed only if some
+    /// server is silent, and they alone still count as answering.
     pub(super) fn probe_all(&self) {
-        for (address, server) in locked(&self.servers).iter_mut() {
-            let is_idle = server.probe.as_ref().is_none_or(|task| task.0.is_finished());
-            if is_idle && server.probes < MAX_PROBES {
+        let mut servers = locked(&self.servers);
+        let is_any_silent = servers.values().any(Server::is_silent);
+        let mut answering = servers.values().filter(|server| !server.is_silent());
+        let ignores_limit = is_any_silent && !answering.any(Server::has_probes_left);
+
+        for (address, server) in servers.iter_mut() {
+            if !server.is_being_probed() && (server.has_probes_left() || ignores_limit) {
                 self.start_probe(address, server);
             }
         }
@@ -215,5 +228,24 @@ mod tests {
         reachability.changed().await;
         assert_eq!(reachability.count_silent(), 0);
         assert!(timeout(PROBE_INTERVAL * 2, listener.accept()).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn the_limit_on_probes_holds_until_the_reads_depend_on_the_server() {
+        const UNUSED: &str = "127.0.0.1:1";
+
+        for (others_silent, expected) in [(vec![], false), (vec![true, false], false), (vec![true, true], true)] {
+            let reachability = Reachability::new(Vec::new());
+            locked(&reachability.servers).entry(UNUSED.into()).or_default().probes = MAX_PROBES;
+            for (index, &is_silent) in others_silent.iter().enumerate() {
+                let other = Server::default();
+                other.is_silent.store(is_silent, Ordering::Relaxed);
+                locked(&reachability.servers).insert(format!("127.0.0.1:{}", index + 2), other);
+            }
+
+            reachability.probe_all();
+            let is_probed = locked(&reachability.servers)[UNUSED].is_being_probed();
+            assert_eq!(is_probed, expected, "{others_silent:?}");
+        }
     }
 }
