@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use mysql_ha_topology::model::records::{Member, MemberState, Topology};
+use mysql_ha_topology::model::link::LinkReport;
+use mysql_ha_topology::model::records::{Member, MemberState, ServerRecord, Topology};
 use mysql_ha_topology::model::snapshot::ClusterSnapshot;
 use tracing::{info, warn};
 
@@ -16,9 +17,36 @@ use super::state::DsState;
 pub(super) struct SiteHealth {
     /// ZooKeeper answers, and an agent reports a healthy server.
     is_alive: bool,
-    /// The site is a standby, and the last report of a standby leader had no errant transactions. The other members
-    /// compare themselves with the leader, so only its report shows that the whole standby has diverged.
-    has_clean_leader: bool,
+    data: StandbyData,
+}
+
+/// What the standby leaders have reported. The other members compare themselves with the leader, so only its report
+/// shows that the whole standby has diverged.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum StandbyData {
+    /// The site is not a standby, or no standby leader has reported yet.
+    #[default]
+    Unknown,
+    Clean,
+    Diverged,
+}
+
+impl StandbyData {
+    /// Returns the state after a report of the standby leader.
+    fn after(self, server: &ServerRecord, link: Option<&LinkReport>) -> Self {
+        if !server.errant.is_empty() {
+            return Self::Diverged;
+        }
+
+        // A new or restarted leader knows of no errant transactions until it reaches the source. It may also report no
+        // problem until its first attempt has failed.
+        let is_receiving = server.source.as_ref().is_some_and(|source| source.io_running);
+        let link_works = is_receiving && link.is_some_and(|link| link.problem.is_none());
+        if self == Self::Diverged && !link_works {
+            return Self::Diverged;
+        }
+        Self::Clean
+    }
 }
 
 impl SiteHealth {
@@ -30,12 +58,12 @@ impl SiteHealth {
             return;
         };
         if topology.standby().is_none() {
-            self.has_clean_leader = false;
+            self.data = StandbyData::Unknown;
         } else if let Some(leader) = topology.primary.as_ref().and_then(|name| cluster.agents.get(name))
             && let Some(server) = &leader.record.server
             && server.healthy
         {
-            self.has_clean_leader = server.errant.is_empty();
+            self.data = self.data.after(server, leader.record.link.as_ref());
         }
     }
 }
@@ -57,7 +85,7 @@ impl KnownSite<'_> {
     /// Whether this member of a standby may be read from.
     fn can_serve(&self, member: &Member) -> bool {
         let is_detached = self.topology.detached.contains(&member.server_uuid);
-        self.health.has_clean_leader && member.state == MemberState::Read && !is_detached
+        self.health.data == StandbyData::Clean && member.state == MemberState::Read && !is_detached
     }
 
     fn client_name(&self, name: &str) -> String {
@@ -217,7 +245,7 @@ mod tests {
     fn site(index: usize, topology: &Topology) -> KnownSite<'_> {
         let health = SiteHealth {
             is_alive: true,
-            has_clean_leader: true,
+            data: StandbyData::Clean,
         };
         KnownSite {
             index,
@@ -254,7 +282,7 @@ mod tests {
         let mut foreign = standby.clone();
         foreign.link.as_mut().unwrap().id = "y".into();
         let mut diverged = site(1, &standby);
-        diverged.health.has_clean_leader = false;
+        diverged.health.data = StandbyData::Diverged;
 
         for (what, chosen, other, expected) in [
             ("usual", site(0, &up), Some(site(1, &standby)), "db=READ_WRITE dr/db=NA"),
@@ -285,5 +313,33 @@ mod tests {
         assert_eq!(states(&mut reads, active, other), "db=WRITE dr/db=READ");
         reads.reachability.record_success("127.0.0.1:1");
         assert_eq!(states(&mut reads, active, other), "db=READ_WRITE dr/db=NA");
+    }
+
+    #[test]
+    fn a_standby_stays_diverged_until_its_link_works() {
+        use StandbyData::{Clean, Diverged, Unknown};
+
+        let gtid = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1";
+        let working = LinkReport::default();
+        let broken = LinkReport::broken("cannot read the source");
+
+        for (what, before, errant, io_running, link, expected) in [
+            ("started in a disaster", Unknown, "", false, Some(&broken), Clean),
+            ("source lost", Clean, "", false, Some(&broken), Clean),
+            ("errant", Clean, gtid, true, Some(&broken), Diverged),
+            ("no lease yet", Diverged, "", true, None, Diverged),
+            ("no failure yet", Diverged, "", false, Some(&working), Diverged),
+            ("cannot compare", Diverged, "", true, Some(&broken), Diverged),
+            ("repaired", Diverged, "", true, Some(&working), Clean),
+        ] {
+            let server = json!({
+                "server_uuid": "uuid", "server_id": 1, "version": "", "healthy": true, "writable": false,
+                "executed": "", "retrieved": "", "replicas": [], "acknowledges": false, "acknowledging": false,
+                "incarnation": "", "errant": errant,
+                "source": {"address": "", "user": "", "io_running": io_running, "sql_running": true},
+            });
+            let server: ServerRecord = serde_json::from_value(server).unwrap();
+            assert_eq!(before.after(&server, link), expected, "{what}");
+        }
     }
 }
