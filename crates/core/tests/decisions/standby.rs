@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use fixtures::world::{NOW, World, address, gtids, names, primary, promoted, replica, request, seen, uuid};
+use fixtures::world::{NOW, World, address, gtids, names, primary, promoted, replica, request, seen, uuid, vacant};
 use mysql_ha_core::context::Context;
 use mysql_ha_core::model::action::MysqlKind;
 use mysql_ha_core::model::gtid::GtidSet;
@@ -415,6 +415,49 @@ fn only_the_same_request_keeps_the_time_that_it_has_waited() {
         let decision = world.step();
         assert_eq!(names(&decision) == ["DiscardRelayLog"], discards, "{decision:?}");
         assert_eq!(decision.outcome.detail.text().contains("waiting 60 s"), !discards);
+    }
+}
+
+/// db2 and then db3 have voted with these received sets. db2 has executed 9 transactions.
+fn election(is_standby: bool, last_writer: &str, ours: u64, theirs: u64) -> World {
+    let mut world = vacant().lock(1, "db2", ours).lock(2, "db3", theirs);
+    world.channel().retrieved = gtids(ours);
+    world.lease().name = last_writer.into();
+    world.lease().watermark = gtids(ours);
+    world.topology().last_writer = Some(last_writer.into());
+    if is_standby {
+        *world.topology() = sides::as_standby(world.topology(), link(1, true), Reason::MysqlDown, Wall::default());
+    }
+    world
+}
+
+#[test]
+fn a_failed_applier_wins_only_in_a_standby_where_no_voter_could_do_better() {
+    for (is_standby, last_writer, theirs, rule) in [
+        (true, "db2", 9, Rule::Claim),
+        (true, "db2", 10, Rule::Yield),
+        (true, "db1", 9, Rule::Yield),
+        (false, "db2", 9, Rule::Yield),
+    ] {
+        let mut world = election(is_standby, last_writer, 12, theirs);
+        world.channel().sql_running = false;
+        world.channel().sql_error = "error 1062".into();
+        assert_eq!(world.step().rule, rule, "{is_standby} {last_writer} {theirs}");
+    }
+}
+
+#[test]
+fn a_standby_candidate_yields_instead_of_fetching_from_a_failed_applier() {
+    for (is_standby, rule) in [(true, Rule::Yield), (false, Rule::Fetch)] {
+        let mut world = election(is_standby, "db3", 9, 12);
+        world.vote(2).priority = 0;
+        assert_eq!(world.step().rule, Rule::Fetch);
+
+        world.vote(2).priority = 100;
+        let channel = world.agent("db3").source.as_mut().unwrap();
+        channel.sql_running = false;
+        channel.error = Some("error 1062".into());
+        assert_eq!(world.step().rule, rule, "{is_standby}");
     }
 }
 

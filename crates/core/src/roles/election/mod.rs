@@ -445,12 +445,7 @@ fn fetch(candidate: Candidate<'_>, election: &mut Election, _: RelayLogApplied, 
     };
     election.fetching = Some(ctx.now);
 
-    let applier_error = ctx
-        .server_of(&vote.name)
-        .and_then(|server| server.source.as_ref())
-        .filter(|channel| !channel.sql_running)
-        .and_then(|channel| channel.error.as_ref());
-    let text = match applier_error {
+    let text = match candidate.applier_error_of(&vote.name) {
         // Only applied transactions can be fetched, so an operator must fix that applier.
         Some(error) => format!("waiting for {count} that only {} has: {error}", vote.name),
         None => format!("fetching {count} from {}", vote.name),

@@ -135,7 +135,8 @@ impl<'a> Mandate<'a> {
 /// Evidence that the local server has executed everything that it has received.
 pub(super) struct RelayLogApplied(());
 
-/// Evidence that the local server has executed every transaction of every vote.
+/// Evidence that the local server has executed every transaction of every vote. In a standby, its own vote may have
+/// more, which stays in the relay log.
 pub(super) struct CaughtUp(());
 
 /// Checks that the old primary is fenced before a manual promotion overrides its paused lease. Only the target does.
@@ -365,6 +366,9 @@ fn check_lag<'a>(candidate: Candidate<'a>, election: &Election) -> Result<(), Ph
 
 /// Checks that the local server has executed its relay log, and then every transaction of every vote.
 pub(super) fn caught_up(candidate: Candidate<'_>) -> Result<CaughtUp, Phase<'_>> {
+    if candidate.may_lead_with_failed_applier() {
+        return Ok(CaughtUp(()));
+    }
     if candidate.has_unapplied() {
         return Err(Phase::ApplyingRelayLog);
     }

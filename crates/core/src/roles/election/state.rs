@@ -246,6 +246,35 @@ impl<'a> Candidate<'a> {
         !available.contains(&self.facts.received())
     }
 
+    /// Returns true if this server may resume leading a standby although its applier has failed. It must have executed
+    /// all that the other voters have, so that none could do better (`docs/internals/standby.md#the-relay-log`).
+    pub(super) fn may_lead_with_failed_applier(self) -> bool {
+        // A standby needs no quorum, so any other broken member could win before the healthy ones have voted.
+        if self.ctx.last_writer() != Some(self.ctx.me()) {
+            return false;
+        }
+
+        let Some((link, channel)) = self.ctx.standby().zip(self.facts.channel.as_ref()) else {
+            return false;
+        };
+        if channel.sql_running || channel.sql_error.is_empty() || !self.has_unapplied() {
+            return false;
+        }
+
+        let executed = &self.facts.executed;
+        let has_final_set = link.final_set.as_ref().is_none_or(|set| executed.contains(set));
+        has_final_set && self.other_votes().all(|vote| executed.contains(&vote.received))
+    }
+
+    /// Returns the error that the voter `name` reports, if its applier has stopped.
+    pub(super) fn applier_error_of(self, name: &str) -> Option<String> {
+        let channel = self.ctx.server_of(name)?.source.as_ref()?;
+        if channel.sql_running {
+            return None;
+        }
+        channel.error.clone()
+    }
+
     /// Returns true if the applier has stalled, for example on a report's metadata lock or a backup's read lock.
     /// `StartApplier` kills such blockers, which would otherwise delay the failover indefinitely.
     pub(super) fn applier_is_stalled(self) -> bool {

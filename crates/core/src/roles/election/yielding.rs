@@ -46,6 +46,10 @@ pub(super) fn setback<'a>(candidate: Candidate<'a>, election: &mut Election) -> 
         }
     }
 
+    if candidate.may_lead_with_failed_applier() {
+        return None;
+    }
+
     if candidate.has_unapplied() {
         cannot_apply(candidate, election)
     } else {
@@ -181,6 +185,18 @@ fn cannot_fetch<'a>(candidate: Candidate<'a>, election: &Election) -> Option<Set
     let all = quorum::received(votes);
     if facts.received().contains(&all) {
         return None;
+    }
+
+    // The last standby leader cannot supply what it fails to apply, but it may lead again.
+    if ctx.standby().is_some()
+        && can_yield(candidate, election)
+        && let Some((vote, _)) = candidate.source()
+        && vote.priority > 0
+        && ctx.last_writer() == Some(vote.name.as_str())
+        && let Some(error) = candidate.applier_error_of(&vote.name)
+    {
+        let why = format!("{} cannot apply the missing transactions: {error}", vote.name);
+        return Some(Setback::TurnOver(Reason::Fetching, why.into()));
     }
 
     let failure = ctx.attempts(MysqlKind::Fetch).since(election.led_at()?).failure()?;
