@@ -57,7 +57,7 @@ pub(super) async fn attend(tree: Tree, request: &SwitchoverRequest, reporter: &d
     let leader = &request.from;
     let timeout = Duration::from_millis(request.timeout_ms);
     let mut renewed = Instant::now();
-    let mut progressed = Instant::now();
+    let mut blocked_since: Option<Instant> = None;
     let mut last_executed = None;
     let mut reported = BTreeSet::new();
 
@@ -72,15 +72,16 @@ pub(super) async fn attend(tree: Tree, request: &SwitchoverRequest, reporter: &d
         let executed = agent.server.as_ref().map(|server| server.executed.count());
         if executed != last_executed {
             last_executed = executed;
-            progressed = Instant::now();
+            blocked_since = None;
         }
 
         if agent.needs_operator {
-            if progressed.elapsed() > MAX_BLOCKED {
+            let first_report = *blocked_since.get_or_insert_with(Instant::now);
+            if first_report.elapsed() > MAX_BLOCKED {
                 break;
             }
             if reported.insert(agent.detail.text().to_owned()) {
-                let hint = "leave this command running, and use another terminal: it waits for 10 minutes";
+                let hint = "leave this command running, and use another terminal: it waits up to 10 minutes";
                 reporter.note(&agent.detail.clone().with_hint(hint).to_string());
             }
         }

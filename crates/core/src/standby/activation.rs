@@ -208,12 +208,18 @@ fn check_forced(
         return Ok(approved);
     };
 
-    let applying = wait("applying the relay log");
+    // A failure to discard stays reported while the applier has another try.
+    let applying = match ctx.attempts(MysqlKind::DiscardRelayLog).since(since).failure() {
+        Some(failure) if to_discard.is_some() => wait_for_operator(failure.why.clone()),
+        _ => wait("applying the relay log"),
+    };
     let outcome = match (next_action, to_discard) {
         (MysqlAction::StopIo, _) => applying.mysql(MysqlAction::StopIo),
-        (_, Some(unapplied)) => discard(ctx, &request.record.operation, since, unapplied, applier_action),
+        (MysqlAction::StartApplier, Some(unapplied)) => {
+            discard(ctx, &request.record.operation, since, unapplied, applier_action)
+        }
         (MysqlAction::StartApplier, None) => applying.maybe_mysql(applier_action),
-        (wait_applied, None) => applying.mysql(applier_action.unwrap_or(wait_applied)),
+        (wait_applied, _) => applying.mysql(applier_action.unwrap_or(wait_applied)),
     };
     Err(outcome.exclusive())
 }

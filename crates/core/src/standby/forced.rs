@@ -21,11 +21,13 @@ pub(crate) struct ForcedPromotion {
 }
 
 /// Where the applier was found stopped.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 struct ApplierStop {
     /// The number of executed transactions.
     executed: u64,
     noticed: Moment,
+    /// The error that has recurred after a restart. It counts during further tries, which may take long to fail.
+    error: Option<Message>,
 }
 
 /// The state of the standby leader's relay log.
@@ -34,7 +36,7 @@ pub(super) enum RelayLog {
     Applied,
     /// The applier runs, or may run after the action.
     Applying(Option<MysqlAction>),
-    /// A restart has not got the applier past an error.
+    /// A restart has not got the applier past an error. It may be trying again.
     Blocked {
         unapplied: GtidSet,
         error: Message,
@@ -64,33 +66,36 @@ impl ForcedPromotion {
             return RelayLog::Applied;
         }
 
-        let starts = ctx.attempts(MysqlKind::StartApplier);
-        let restart = starts.is_due(retry::START_APPLIER).then_some(MysqlAction::StartApplier);
-        if channel.sql_running {
-            if !channel.delay.is_zero() && ctx.attempts(MysqlKind::LiftDelay).is_due(retry::START_APPLIER) {
-                return RelayLog::Applying(Some(MysqlAction::LiftDelay));
-            }
-            // For a running applier, the action only kills the sessions that block it.
-            return RelayLog::Applying(restart);
-        }
-
-        // An error counts only once the applier has been restarted at the same transaction.
         let executed = facts.executed.count();
         self.last_stop.take_if(|stop| stop.executed != executed);
-        let stop = self.last_stop.get_or_insert(ApplierStop {
-            executed,
-            noticed: ctx.now,
-        });
-        let error = match starts.since(stop.noticed).result() {
-            None => return RelayLog::Applying(Some(MysqlAction::StartApplier)),
-            Some(_) if !channel.sql_error.is_empty() => Message::new(&channel.sql_error),
-            Some(Err(failure)) => failure.why.clone(),
-            Some(Ok(_)) => return RelayLog::Applying(restart),
-        };
-        RelayLog::Blocked {
-            unapplied,
-            error,
-            restart,
+
+        let starts = ctx.attempts(MysqlKind::StartApplier);
+        if !channel.sql_running {
+            // An error counts only once the applier has been restarted at the same transaction.
+            let stop = self.last_stop.get_or_insert(ApplierStop {
+                executed,
+                noticed: ctx.now,
+                error: None,
+            });
+            stop.error = match starts.since(stop.noticed).result() {
+                None => return RelayLog::Applying(Some(MysqlAction::StartApplier)),
+                Some(_) if !channel.sql_error.is_empty() => Some(Message::new(&channel.sql_error)),
+                Some(Err(failure)) => Some(failure.why.clone()),
+                Some(Ok(_)) => None,
+            };
+        } else if !channel.delay.is_zero() && ctx.attempts(MysqlKind::LiftDelay).is_due(retry::START_APPLIER) {
+            return RelayLog::Applying(Some(MysqlAction::LiftDelay));
+        }
+
+        // For a running applier, the action only kills the sessions that block it.
+        let restart = starts.is_due(retry::START_APPLIER).then_some(MysqlAction::StartApplier);
+        match self.last_stop.as_ref().and_then(|stop| stop.error.clone()) {
+            Some(error) => RelayLog::Blocked {
+                unapplied,
+                error,
+                restart,
+            },
+            None => RelayLog::Applying(restart),
         }
     }
 }

@@ -462,6 +462,23 @@ fn a_standby_candidate_yields_instead_of_fetching_from_a_failed_applier() {
 }
 
 #[test]
+fn an_error_counts_during_a_slow_retry_until_the_applier_progresses() {
+    let mut world = blocked(promotion(), 70);
+    assert!(world.step().outcome.detail.text().contains("cannot apply"));
+
+    world.channel().sql_running = true;
+    world.channel().sql_error.clear();
+    assert!(world.step().outcome.detail.text().contains("cannot apply"));
+
+    world.view.snapshot.switchover = Node::Present(seen(discarding(), 0, Duration::ZERO));
+    world.assert_step(&["WaitApplied"]);
+
+    world.view.snapshot.switchover = Node::Present(seen(promotion(), 0, Duration::ZERO));
+    world.facts().executed = gtids(10);
+    assert!(!world.step().outcome.detail.text().contains("cannot apply"));
+}
+
+#[test]
 fn the_copy_of_a_relay_log_is_named_before_the_claim() {
     let mut world = blocked(discarding(), 70);
     world.channel().retrieved = GtidSet::new();
