@@ -1,4 +1,4 @@
-//! Saves a relay log in `state_dir/diverged` before a forced promotion discards it.
+//! Saves a relay log in `state_dir/unapplied` before a forced promotion discards it.
 //!
 //! The files are copied whole and unparsed. They may be damaged, and a transaction can span several of them.
 
@@ -19,6 +19,9 @@ use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::server::SavedRelayLog;
 use mysql_ha_core::standby::forced;
+
+/// The directory in `state_dir`. It may have the only copy of acknowledged writes, so it is never pruned.
+const DIRECTORY: &str = "unapplied";
 
 /// Copies the relay log, which has the `unapplied` transactions, and records the copy for the request `operation`.
 pub(super) async fn save(ctx: &TaskContext, operation: &str, unapplied: &GtidSet) -> Result<(), Message> {
@@ -72,11 +75,9 @@ pub(super) async fn save(ctx: &TaskContext, operation: &str, unapplied: &GtidSet
 
 /// Makes the copy, unless an earlier attempt has. Blocks on disk I/O.
 fn copy(state_dir: &Path, mut files: ServerFiles, about: About) -> Result<(PathBuf, About), Message> {
-    // A copy of the same GTIDs as errant transactions is incomplete, because they are in no binary log.
-    if let Some((path, earlier)) = diverged::existing(state_dir, &about.server_uuid, &about.extra)
-        && earlier.cut.is_none()
-    {
-        return Ok((path, earlier));
+    let directory = state_dir.join(DIRECTORY);
+    if let Some(earlier) = diverged::existing_in(&directory, &about.server_uuid, &about.extra) {
+        return Ok(earlier);
     }
 
     let last_seen = store::last_seen(state_dir).read();
@@ -103,7 +104,7 @@ fn copy(state_dir: &Path, mut files: ServerFiles, about: About) -> Result<(PathB
     }
 
     let timestamp = clock::wall().0.replace([':', '-'], "");
-    diverged::save(state_dir, &timestamp, about, &parts, Path::new(TOOL))
+    diverged::save_in(&directory, &timestamp, about, &parts, Path::new(TOOL))
         .map_err(|error| cannot_write(error.to_string()))
 }
 

@@ -72,7 +72,11 @@ fn archive_dir(state_dir: &Path) -> PathBuf {
 
 /// Returns all copies, oldest first. Their names start with a timestamp.
 fn archives(state_dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let Some(entries) = if_exists(fs::read_dir(archive_dir(state_dir)))? else {
+    archives_in(&archive_dir(state_dir))
+}
+
+fn archives_in(parent: &Path) -> io::Result<Vec<PathBuf>> {
+    let Some(entries) = if_exists(fs::read_dir(parent))? else {
         return Ok(Vec::new());
     };
 
@@ -92,7 +96,12 @@ fn read_about(archive: &Path) -> Option<About> {
 
 /// Finds an existing copy of exactly this GTID set from this server.
 pub(crate) fn existing(state_dir: &Path, server_uuid: &str, extra: &GtidSet) -> Option<(PathBuf, About)> {
-    let newest_first = archives(state_dir).ok()?.into_iter().rev();
+    existing_in(&archive_dir(state_dir), server_uuid, extra)
+}
+
+/// Like [`existing`], for the copies in `parent`.
+pub(crate) fn existing_in(parent: &Path, server_uuid: &str, extra: &GtidSet) -> Option<(PathBuf, About)> {
+    let newest_first = archives_in(parent).ok()?.into_iter().rev();
     for path in newest_first {
         if !is_draft(&path)
             && let Some(about) = read_about(&path)
@@ -118,7 +127,7 @@ fn is_draft(archive: &Path) -> bool {
 pub(crate) fn save(
     state_dir: &Path,
     at: &str,
-    mut about: About,
+    about: About,
     parts: &[Part],
     tool: &Path,
 ) -> io::Result<(PathBuf, About)> {
@@ -130,6 +139,19 @@ pub(crate) fn save(
         fs::remove_dir_all(stale)?;
     }
 
+    let (path, about) = save_in(&parent, at, about, parts, tool)?;
+    remove_oldest(state_dir, &path)?;
+    Ok((path, about))
+}
+
+/// Like [`save`], but writes to `parent`, and removes nothing that is there.
+pub(crate) fn save_in(
+    parent: &Path,
+    at: &str,
+    mut about: About,
+    parts: &[Part],
+    tool: &Path,
+) -> io::Result<(PathBuf, About)> {
     let draft = parent.join(format!("{at}.new"));
     let path = parent.join(at);
     let written = write_draft(&draft, &mut about, parts, tool).and_then(|()| fs::rename(&draft, &path));
@@ -137,9 +159,7 @@ pub(crate) fn save(
         let _ = fs::remove_dir_all(&draft);
         return Err(error);
     }
-    File::open(&parent)?.sync_all()?;
-
-    remove_oldest(state_dir, &path)?;
+    File::open(parent)?.sync_all()?;
     Ok((path, about))
 }
 
@@ -317,6 +337,19 @@ mod tests {
             head: 30,
             ranges: vec![(40, 50), (70, 90)],
         }
+    }
+
+    #[test]
+    fn copies_in_another_directory_are_never_pruned() {
+        let dir = tempfile::tempdir().unwrap();
+        let kept = dir.path().join("kept");
+        for number in 0..=MAX_ARCHIVES {
+            let at = format!("{number:03}");
+            let about = about(&format!("{UUID}:1"));
+            save_in(&kept, &at, about.clone(), &[], TOOL.as_ref()).unwrap();
+            save(dir.path(), &at, about, &[], TOOL.as_ref()).unwrap();
+        }
+        assert_eq!(archives_in(&kept).unwrap().len(), MAX_ARCHIVES + 1);
     }
 
     #[test]
