@@ -451,10 +451,14 @@ impl MysqlExecutor {
             None => {}
         }
 
-        if let MysqlAction::DiscardRelayLog { operation, set } = action {
-            relay_log::save(&self.ctx, operation, set)
-                .await
-                .map_err(|why| ControlError::NotInForce(why.context("cannot save the relay log")))?;
+        let saved = match action {
+            MysqlAction::CheckRelayLogCopy => relay_log::check(&self.ctx).await,
+            MysqlAction::DiscardRelayLog { operation, set } => relay_log::save(&self.ctx, operation, set).await,
+            _ => Ok(()),
+        };
+        if let Err(why) = saved {
+            let problem = format!("{} cannot save its relay log", self.ctx.config.name);
+            return Err(ControlError::NotInForce(why.context(problem)));
         }
 
         if action.kind() == MysqlKind::EnableWrites {

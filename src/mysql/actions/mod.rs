@@ -85,6 +85,8 @@ impl Control {
             MysqlAction::RelaxFlushing { .. } => flushing::relax(&mut self.conn).await,
             MysqlAction::RestoreFlushing => flushing::restore(&mut self.conn).await,
             MysqlAction::LiftDelay => delay::lift(self).await,
+            // The executor has checked the files.
+            MysqlAction::CheckRelayLogCopy => Ok(ActionResult::Done),
             MysqlAction::DiscardRelayLog { set, .. } => relay_log::discard(self, set).await,
             MysqlAction::Fetch { from, set, limit } => fetch::fetch(self, from, set, *limit).await,
             MysqlAction::Replicate {

@@ -76,10 +76,17 @@ fn a_promotion_applies_what_it_can_saves_the_rest_and_waits_once() {
             "{refusal}"
         );
 
+        // A copy that cannot be stored is refused before the wait too.
+        let discard = format!("{PROMOTE} --discard-unapplied");
+        let in_the_way = leader.state_directory().join("unapplied");
+        std::fs::write(&in_the_way, "").unwrap();
+        let refusal = command(west, &discard).await.expect_code(5).stderr;
+        assert!(refusal.contains("cannot save its relay log"), "{refusal}");
+        std::fs::remove_file(in_the_way).unwrap();
+
         // The agent restarts the repaired applier, and frees it from a lock.
         tamper(leader, "DELETE FROM app.r WHERE id = 1").await;
         let _lock = leader.hold("LOCK TABLES app.r READ").await;
-        let discard = format!("{PROMOTE} --discard-unapplied");
 
         // Further commands take the permission back until the request would have timed out, and then give it again.
         let hesitate = async {

@@ -25,7 +25,7 @@ use crate::model::time::Moment;
 use crate::records::topology;
 use crate::retry;
 
-/// For how long after the request a failing applier refuses a forced promotion. Later, the request stays pending,
+/// For how long after the request an obstacle refuses a forced promotion. Later, the request stays pending,
 /// because a new one would have to wait for the whole grace period again.
 const REFUSE_WITHIN: Duration = Duration::from_secs(5);
 
@@ -188,14 +188,15 @@ fn check_forced(
             restart,
         } => {
             let why = forced::describe_blocked(ctx.me(), &unapplied, error);
-            if ctx.now < since + REFUSE_WITHIN {
-                return Err(refuse(request, why));
-            }
-            return Err(wait_for_operator(why).maybe_mysql(restart));
+            return Err(obstacle(ctx, request, since, why, restart));
         }
     };
 
     if !source_grace_is_over(ctx, link, &request.record.operation, since) {
+        if to_discard.is_some() {
+            check_can_save(ctx, request, since, applier_action.clone())?;
+        }
+
         let seconds = link.grace().as_secs();
         let text = format!(
             "waiting {seconds} s, after which {} enables no writes without asking",
@@ -222,6 +223,39 @@ fn check_forced(
         (wait_applied, _) => applying.mysql(applier_action.unwrap_or(wait_applied)),
     };
     Err(outcome.exclusive())
+}
+
+/// Refuses a forced promotion that has only just begun. A later one stays pending, and `next_try` is executed.
+fn obstacle(
+    ctx: &Context<'_>,
+    request: &Versioned<SwitchoverRequest>,
+    since: Moment,
+    why: Message,
+    next_try: Option<MysqlAction>,
+) -> Outcome {
+    if ctx.now < since + REFUSE_WITHIN {
+        return refuse(request, why);
+    }
+    wait_for_operator(why).maybe_mysql(next_try)
+}
+
+/// Checks that the relay log could be saved. Between failed checks, `restart` gives the applier another try.
+fn check_can_save(
+    ctx: &Context<'_>,
+    request: &Versioned<SwitchoverRequest>,
+    since: Moment,
+    restart: Option<MysqlAction>,
+) -> Checked<()> {
+    let attempts = ctx.attempts(MysqlKind::CheckRelayLogCopy).since(since);
+    let due = attempts
+        .is_due(retry::DISCARD_RELAY_LOG)
+        .then_some(MysqlAction::CheckRelayLogCopy);
+
+    match attempts.result() {
+        None => Err(wait("checking that the relay log can be saved").maybe_mysql(due)),
+        Some(Err(failure)) => Err(obstacle(ctx, request, since, failure.why.clone(), due.or(restart))),
+        Some(Ok(_)) => Ok(()),
+    }
 }
 
 /// Saves and discards the unapplied transactions in `set`. After a failure, `restart` gives the applier another try.

@@ -412,6 +412,7 @@ fn only_the_same_request_keeps_the_time_that_it_has_waited() {
             ..discarding()
         };
         world.view.snapshot.switchover = Node::Present(seen(rewritten, 0, Duration::ZERO));
+        world.succeeded(MysqlKind::CheckRelayLogCopy, NOW);
         let decision = world.step();
         assert_eq!(names(&decision) == ["DiscardRelayLog"], discards, "{decision:?}");
         assert_eq!(decision.outcome.detail.text().contains("waiting 60 s"), !discards);
@@ -476,6 +477,22 @@ fn an_error_counts_during_a_slow_retry_until_the_applier_progresses() {
     world.view.snapshot.switchover = Node::Present(seen(promotion(), 0, Duration::ZERO));
     world.facts().executed = gtids(10);
     assert!(!world.step().outcome.detail.text().contains("cannot apply"));
+}
+
+#[test]
+fn a_relay_log_that_cannot_be_saved_is_reported_before_the_wait_ends() {
+    for (age, reason) in [(1, Reason::SwitchoverRefused), (30, Reason::SiteSwitchover)] {
+        let mut world = blocked(discarding(), age);
+        assert_eq!(names(&world.step())[0], "CheckRelayLogCopy");
+
+        world.failed(MysqlKind::CheckRelayLogCopy, "no space", NOW, false);
+        let outcome = world.step().outcome;
+        assert_eq!(outcome.reason, reason);
+        assert!(outcome.detail.text().contains("no space"), "{outcome:?}");
+
+        world.succeeded(MysqlKind::CheckRelayLogCopy, NOW);
+        assert!(world.step().outcome.detail.text().contains("waiting 60 s"));
+    }
 }
 
 #[test]

@@ -130,7 +130,9 @@ impl World {
             }
             // Delayed replicas are not simulated.
             MysqlAction::LiftDelay => Done::Yes,
-            MysqlAction::DiscardRelayLog { .. } => unreachable!("no simulated operator allows it"),
+            MysqlAction::CheckRelayLogCopy | MysqlAction::DiscardRelayLog { .. } => {
+                unreachable!("no simulated operator allows it")
+            }
             MysqlAction::Fetch { from, set, limit } => {
                 let late = over(*limit);
                 let received = self.servers[i].received().contains(set);

@@ -53,6 +53,8 @@ pub enum MysqlAction {
     /// Clear `SOURCE_DELAY` so that the relay log is applied at once. The relay log is preserved, and the IO thread is
     /// stopped.
     LiftDelay,
+    /// Check that `DiscardRelayLog` could make its copy.
+    CheckRelayLogCopy,
     /// Copy the relay log to `state_dir`, and then discard it. Refused while the applier runs, or without the copy.
     DiscardRelayLog {
         /// The id of the `standby promote` request that allows it.
@@ -334,6 +336,7 @@ impl MysqlKind {
             Self::RelaxFlushing => "relax log flushing",
             Self::RestoreFlushing => "restore log flushing",
             Self::LiftDelay => "clear SOURCE_DELAY",
+            Self::CheckRelayLogCopy => "check that relay log can be saved",
             Self::DiscardRelayLog => "save and discard relay log",
             Self::Fetch => "fetch transactions",
             Self::Replicate => "replicate from primary",
