@@ -345,7 +345,7 @@ fn check_answer(request: &SwitchoverRequest, answer: Answer) -> Result<(), Subco
             let outcome = format!("rolled back, and {from} stays the primary");
             Err(SubcommandError::new(Exit::No, result.detail.context(outcome)))
         }
-        Progress::Refused | Progress::Released => Err(refused(result.detail)),
+        Progress::Refused | Progress::Released => Err(refused(versions::with_safe_hints(from, result.detail))),
     }
 }
 

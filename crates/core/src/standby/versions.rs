@@ -9,13 +9,41 @@ use crate::model::snapshot::ClusterSnapshot;
 /// The first release whose agents know the grace period, and track whether a standby's data is verified.
 const MINIMUM: (u16, u16) = (0, 4);
 
+/// Returns whether an agent's `version` is older than 0.4.0.
+pub fn is_outdated(version: &str) -> bool {
+    series(version).is_some_and(|release| release < MINIMUM)
+}
+
+/// Explains that `error` has stopped the applier of a standby leader whose agent cannot save its relay log.
+pub fn describe_blocked(leader: &str, error: &str) -> Message {
+    Message::new(format!(
+        "{leader} cannot apply its relay log, and its agent is too old to save it: {error}"
+    ))
+    .with_hint(format!("fix the cause, and run START REPLICA SQL_THREAD on {leader}"))
+    .with_hint(format!(
+        "to use --discard-unapplied, first upgrade the agent on {leader}"
+    ))
+}
+
+/// Replaces a 0.3.0 standby leader's advice to discard its relay log, which may have acknowledged writes.
+pub fn with_safe_hints(leader: &str, refusal: Message) -> Message {
+    if refusal
+        .hints()
+        .iter()
+        .any(|hint| hint.contains("discard the relay log with RESET"))
+    {
+        return describe_blocked(leader, refusal.text());
+    }
+    refusal
+}
+
 /// Describes an agent of `cluster` that is older than 0.4.0, if one is running.
 pub fn outdated_agent(cluster: &ClusterSnapshot) -> Option<Message> {
     let cluster_name = &cluster.topology.record()?.cluster;
 
     for (name, agent) in &cluster.agents {
         let version = &agent.record.agent_version;
-        if series(version).is_some_and(|release| release < MINIMUM) {
+        if is_outdated(version) {
             let text = format!("the agent on {name} of cluster {cluster_name} is too old ({version})");
             return Some(Message::new(text).with_hint("upgrade every agent of both sites first"));
         }

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use fixtures::world::{NOW, World, primary, promoted, request};
 use mysql_ha_core::model::link::{Link, LinkReport};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{Progress, SwitchoverRequest};
 use mysql_ha_core::model::remote::RemoteView;
 use mysql_ha_core::model::rule::Rule;
+use mysql_ha_core::standby::versions;
 
 use crate::standby::{leader, link};
 
@@ -103,4 +105,15 @@ fn a_source_with_an_older_agent_does_not_promise_to_stay_read_only() {
         });
         assert_eq!(world.step().rule == Rule::RecordLink, promises, "{version}");
     }
+}
+
+#[test]
+fn an_older_leaders_advice_to_discard_its_relay_log_is_replaced() {
+    let old = Message::new("error 1062").with_hint("fix that, or discard the relay log with RESET REPLICA ALL on db1");
+    let shown = versions::with_safe_hints("db1", old).to_string();
+    assert!(shown.contains("error 1062") && shown.contains("upgrade the agent on db1"));
+    assert!(!shown.contains("RESET"), "{shown}");
+
+    let other = Message::new("timed out").with_hint("try again");
+    assert_eq!(versions::with_safe_hints("db1", other.clone()), other);
 }
