@@ -88,6 +88,7 @@ pub fn warning(link: &Link) -> Option<Message> {
     } else {
         Message::new(format!("{cause}, so a failover here needs an answer from that site"))
             .with_hint("upgrade and start every agent of both sites")
+            .with_hint("if that site is lost, run 'mysql-ha-agent standby remove' while this cluster is writable")
     };
     Some(warning)
 }

@@ -117,3 +117,10 @@ fn an_older_leaders_advice_to_discard_its_relay_log_is_replaced() {
     let other = Message::new("timed out").with_hint("try again");
     assert_eq!(versions::with_safe_hints("db1", other.clone()), other);
 }
+
+#[test]
+fn a_site_that_an_older_agent_has_promoted_is_told_how_to_forget_the_lost_one() {
+    let mut own = link(2, false);
+    own.remote_outdated = true;
+    assert!(versions::warning(&own).unwrap().to_string().contains("standby remove"));
+}
