@@ -78,6 +78,10 @@ pub fn choose(sides: &Sides<'_>, topology: &Topology, asked: Option<Data>) -> Re
         };
     }
 
+    if data == Data::Keep {
+        check_direction(sides, topology)?;
+    }
+
     let purged = needed_but_purged(sides);
     if !purged.is_empty() {
         let problem = Message::new(format!("the source has purged binary logs that are needed ({purged})"));
@@ -86,11 +90,8 @@ pub fn choose(sides: &Sides<'_>, topology: &Topology, asked: Option<Data>) -> Re
     Ok(data)
 }
 
-/// Checks that the cluster may forget the GTIDs that its source cluster lacks, and can do so on every member.
-///
-/// # Errors
-/// The command seems to run on the wrong side, or a member could not take part.
-pub fn check_gtid_reset(sides: &Sides<'_>, topology: &Topology) -> Result<(), Message> {
+/// Fails if the source is an older copy of this cluster. The command then runs on the wrong side.
+fn check_direction(sides: &Sides<'_>, topology: &Topology) -> Result<(), Message> {
     let extra = extra_transactions(sides, topology);
 
     for (name, member) in &topology.members {
@@ -101,10 +102,18 @@ pub fn check_gtid_reset(sides: &Sides<'_>, topology: &Topology) -> Result<(), Me
             return Err(Message::new(format!(
                 "the source has a copy of this cluster's data, and {name} has committed {count} since"
             ))
-            .with_hint("check that this is the side to become the standby")
-            .with_hint(CLONE));
+            .with_hint("check that this is the side to become the standby"));
         }
+    }
+    Ok(())
+}
 
+/// Checks that every member can forget the GTIDs that the source cluster lacks.
+///
+/// # Errors
+/// A member could not take part.
+pub fn check_gtid_reset(sides: &Sides<'_>, topology: &Topology) -> Result<(), Message> {
+    for (name, member) in &topology.members {
         let Some(agent) = sides.own.agents.get(name).map(|node| &node.record) else {
             return Err(Message::new(format!("the agent on {name} is not running")).with_hint("start it"));
         };
