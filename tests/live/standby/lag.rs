@@ -6,7 +6,7 @@ use support::test_bed::LIMIT;
 use support::{Direction, run};
 use tokio::time::sleep;
 
-use super::bed::{Bed, head, options, reports};
+use super::bed::{Bed, command, head, options, reports};
 use super::faults::{assert_no_clone, recover};
 
 #[test]
@@ -26,7 +26,9 @@ fn a_failover_of_a_source_with_lagging_replicas_needs_no_clone() {
         let sql = "SELECT HOST FROM performance_schema.replication_connection_configuration";
         let upstream: String = head(west).await.value(sql).await;
         assert_ne!(upstream, east.host("db1").address.to_string());
-        reports(west, &["s behind, because its upstream replica"]).await;
+        reports(east, &["the standby has not applied the last"]).await;
+        let status = command(west, "status --json").await.stdout;
+        assert!(status.contains("s behind, because its upstream replica"), "{status}");
 
         // Only the standby can still reach the primary.
         east.cut_zookeeper("db1");

@@ -26,6 +26,7 @@ pub(super) fn all_warnings(
     let mut warnings = Vec::new();
     warnings.extend(overdue_renewal(snapshot, members.all));
     warnings.extend(link.and_then(standby_problem));
+    warnings.extend(link.and_then(lagging_standby));
     warnings.extend(unmonitored_old_server(snapshot));
     warnings.extend(outdated_site(snapshot));
 
@@ -65,6 +66,19 @@ fn standby_problem(link: &LinkStatus) -> Option<Message> {
 
     let problem = link.report.problem.clone()?;
     Some(problem.context("standby"))
+}
+
+/// Warns on both sides about a standby that works, but is so far behind that a disaster would lose much.
+fn lagging_standby(link: &LinkStatus) -> Option<Message> {
+    const MAX_LAG_MS: u64 = 10_000;
+
+    let lag_ms = link.report.lag_ms?;
+    if lag_ms < MAX_LAG_MS || link.report.problem.is_some() {
+        return None;
+    }
+
+    let text = format!("the standby has not applied the last {} s of its source", lag_ms / 1000);
+    Some(Message::new(text).with_hint("check the source's replicas and the standby leader for lag"))
 }
 
 /// Warns if the other site may have agents of an older version.
