@@ -9,6 +9,7 @@ use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, renewed, says}
 use support::{Cluster, Host, Kind, next_heartbeat, run, wait_for, wait_until_settled};
 use tokio::task::JoinHandle;
 
+use super::restores::shell;
 use super::rewinds::{beyond, nothing_beyond};
 
 /// Restarts mysqld whenever it exits, like a service manager, until dropped.
@@ -297,6 +298,53 @@ fn manual_waits_for_rejoin() {
         // After a switchover, the old primary needs no `rejoin`.
         cluster.subcommand("db2", &["promote", "db2"]).await.expect_code(0);
         at_rest(cluster, "db2").await;
+        bed.end().await;
+    });
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn a_server_from_a_dump_without_the_heartbeat_table_joins() {
+    run("partial_dump", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let cluster = &bed.cluster;
+        let db1 = cluster.host("db1");
+        let db3 = cluster.host("db3");
+        shell(
+            db1,
+            "mysqldump --single-transaction --source-data=2 --databases app > app.sql",
+        );
+
+        cluster.replace_host("db3").await;
+        db3.execute(&["SET GLOBAL super_read_only=OFF"]).await;
+        shell(db3, &format!("mysql < {}/app.sql", db1.folder.display()));
+        db3.execute(&["SET GLOBAL super_read_only=ON"]).await;
+        db3.start(Kind::Agent);
+        says(cluster, "db3", "not_member").await;
+        cluster
+            .subcommand("db3", &["rejoin", "--data-complete"])
+            .await
+            .expect_code(0);
+        at_rest(cluster, "db1").await;
+
+        // The primary now inserts rows that its replicas already have.
+        db1.execute(&["SET sql_log_bin:=0", "DELETE FROM mysql_ha.heartbeat"])
+            .await;
+        wait_for("the rows are back", LIMIT, async || {
+            let count: u64 = db1.value("SELECT COUNT(*) FROM mysql_ha.heartbeat").await;
+            (count == 33).then_some(()).ok_or(count.to_string())
+        })
+        .await;
+        let executed: String = db1.value("SELECT @@global.gtid_executed").await;
+        wait_for("db3 has applied them", LIMIT, async || {
+            let has_all: bool = db3
+                .value(&format!("SELECT GTID_SUBSET('{executed}', @@global.gtid_executed)"))
+                .await;
+            has_all.then_some(()).ok_or(executed.clone())
+        })
+        .await;
+
+        assert_eq!(last_clone(db3).await, "", "the server was cloned");
         bed.end().await;
     });
 }

@@ -113,6 +113,15 @@ fn cleared<'a>(
         return Err(Phase::Rejoining(request));
     }
     if rejoining::is_non_member(ctx) {
+        // The primary adds only a server that replicates, and our own heartbeat must not prevent that.
+        let is_stopped_by_heartbeat = ctx.channel().is_some_and(|channel| channel.heartbeat_conflict);
+        if is_stopped_by_heartbeat
+            && server.is_receiving()
+            && ctx.view.server.errant.is_empty()
+            && let Some(outcome) = repair::repair_replication(ctx, replica, local, upstream)
+        {
+            return Err(Phase::Repairing(outcome));
+        }
         return Err(Phase::NonMember);
     }
 
