@@ -268,7 +268,11 @@ impl Controller {
         try_rule!(Rule::Restoring, restore::suspend(ctx));
         try_rule!(Rule::Seed, seed::step(ctx, &mut local.cloning));
         try_rule!(Rule::Detach, history::detach_self(ctx, &mut local.history));
-        try_rule!(Rule::ResetGtids, gtid_reset::step(ctx));
+        if let Some(outcome) = gtid_reset::step(ctx) {
+            // A replica that remembered its running applier would take our stop for an operator's.
+            *state = State::default();
+            return Some(outcome.by(Rule::ResetGtids));
+        }
         try_rule!(Rule::EndMaintenance, maintenance::end(ctx, Role::Replica));
 
         if let Some(cause) = vacancy::cause(ctx, &local.receiver) {
