@@ -23,7 +23,7 @@ use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{Progress, SwitchoverRequest, Topology};
 use mysql_ha_core::model::remote::RemoteView;
 use mysql_ha_core::report::status::LinkStatus;
-use mysql_ha_core::standby::{follow, report, versions};
+use mysql_ha_core::standby::{follow, report, trust, versions};
 
 /// How long a server of a lost site gets to answer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -47,7 +47,7 @@ pub(crate) async fn switchover(
     reporter: &dyn Reporter,
 ) -> Result<String, SubcommandError> {
     let (mut tree, link) = open_standby(config).await?;
-    let (leader, _) = primary_and_topology(&tree)?;
+    let (leader, topology) = primary_and_topology(&tree)?;
     let remote = &link.remote;
     let started = clock::now();
 
@@ -71,6 +71,11 @@ pub(crate) async fn switchover(
         let source_config = config.of_cluster(name, zookeeper);
         ask_source_to_hand_over(config, &source_config, &link, limit, reporter).await?;
     } else {
+        // Say this before the operator is told to stop the writes.
+        if let Some(why) = trust::unverified_data(&topology, &leader) {
+            return Err(refused(why));
+        }
+
         // An external source has no agent, so the request goes to our own standby leader.
         check_source_is_read_only(config, &link).await?;
         request_takeover(config, &mut tree, limit, reporter).await?;
