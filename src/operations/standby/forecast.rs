@@ -20,6 +20,7 @@ pub(super) async fn describe(
     snapshot: &ClusterSnapshot,
     leader: &str,
     remote: &Remote,
+    discard_unapplied: bool,
 ) -> Result<String, SubcommandError> {
     let topology = findings::topology(snapshot).map_err(refused)?;
     let agent = findings::agent(snapshot, leader).map_err(|why| refused(why.context(leader)))?;
@@ -60,8 +61,8 @@ pub(super) async fn describe(
         },
     };
     let condition = match failed_channel {
-        Some(_) => " only if its applier recovers, or with --discard-unapplied",
-        None => "",
+        Some(_) if !discard_unapplied => " only if its applier recovers, or with --discard-unapplied",
+        _ => "",
     };
 
     let mut lines = vec![
@@ -73,7 +74,13 @@ pub(super) async fn describe(
     ];
     if let Some(channel) = failed_channel {
         let error = Message::new(&channel.sql_error);
-        lines.push(forced::describe_blocked(leader, &unapplied, error).to_string());
+        let blocked = forced::describe_blocked(leader, &unapplied, error);
+        if discard_unapplied {
+            lines.push(blocked.text().to_owned());
+            lines.push(format!("{leader} would save them to files, and go on without them"));
+        } else {
+            lines.push(blocked.to_string());
+        }
     } else if !unapplied.is_empty() {
         lines.push(format!(
             "{leader} would first apply {} in its relay log",

@@ -199,7 +199,7 @@ async fn promote_leader(
 ) -> Result<String, SubcommandError> {
     let remote = &link.remote;
     let (leader, _) = primary_and_topology(tree)?;
-    let loss = forecast::describe(config, &tree.now(), &leader, remote).await?;
+    let loss = forecast::describe(config, &tree.now(), &leader, remote, options.discard_unapplied).await?;
     let plan = format!("{loss}\nservers of the source:\n{servers}");
     if options.dry_run {
         return Ok(plan);
