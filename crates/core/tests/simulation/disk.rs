@@ -2,6 +2,7 @@
 
 use fixtures::rng::Rng;
 use mysql_ha_core::local_state::DurableState;
+use mysql_ha_core::model::high_water_mark::HighWaterMark;
 use mysql_ha_core::model::reason::Reason;
 
 use super::plan::{Plan, below};
@@ -14,6 +15,7 @@ pub(crate) struct StateFiles {
     pub(crate) fenced: Option<Reason>,
     pub(crate) fence_begun: bool,
     pub(crate) managed: bool,
+    pub(crate) high_water: HighWaterMark,
     pub(crate) relaxed_in: Option<String>,
 }
 
@@ -103,6 +105,9 @@ impl World {
         let (agent, disk) = (&mut self.agents[i], &mut self.hosts[i].disk);
         (agent.files.fenced, agent.files.fence_begun) =
             (agent.server.fence.completed(), agent.server.fence.is_active());
+        if agent.files.high_water.losses() != agent.server.high_water.losses() {
+            agent.files.high_water = agent.server.high_water.persisted();
+        }
         agent.files.relaxed_in.clone_from(&agent.server.relaxed_in);
         match disk.fault.filter(|(_, until)| self.t < *until) {
             None if disk.journal.is_some() || disk.state_dir != agent.files => {

@@ -302,6 +302,7 @@ impl World {
         agent.config.managed = agent.files.managed;
         agent.server.fence = agent.files.fenced.map(FenceStatus::restore).unwrap_or_default();
         agent.server.relaxed_in = agent.files.relaxed_in.clone();
+        agent.server.high_water = agent.files.high_water.clone();
         if agent.files.fence_begun && agent.files.fenced.is_none() {
             agent.server.fence.begin(None, now);
         }
