@@ -203,6 +203,16 @@ enum ReadResult {
     NoAnswer(MysqlError),
 }
 
+/// Returns the `name` column of a heartbeat, which ends with the writer's UUID. A promoted server also names its former
+/// source, so that its leftover channel is not taken for an operator's (`replication::channel`).
+fn row_name(beat: &Beat, facts: &ServerFacts) -> String {
+    let was_promoted = beat.epoch > 1;
+    match &facts.channel {
+        Some(channel) if was_promoted => format!("{} {} {}", beat.name, channel.source_uuid, facts.server_uuid),
+        _ => format!("{} {}", beat.name, facts.server_uuid),
+    }
+}
+
 /// Runs a write that goes to the binary log. `login` is the timeout for connecting.
 async fn write_logged(conn: &mut LazyConnection, sql: &str, login: Duration) -> Result<(), MysqlError> {
     let was_open = conn.id().is_some();
@@ -520,7 +530,7 @@ impl Prober {
         let sql = format!(
             "{} {COLUMNS} VALUES ('primary', {}, {}, {}, UTC_TIMESTAMP(6))",
             self.replace_into("heartbeat"),
-            literal(&format!("{} {}", beat.name, facts.server_uuid)),
+            literal(&row_name(beat, facts)),
             beat.epoch,
             self.sequence
         );

@@ -67,9 +67,10 @@ async fn find_managed(
         return Ok(default_channel);
     }
 
-    // The heartbeat names the last primary.
+    // The heartbeat names the last primary, and the source of that primary's leftover channel.
     let sql = format!(
-        "SELECT /*+ MAX_EXECUTION_TIME({}) */ {WRITER} AS writer, {WRITER} = @@server_uuid AS own FROM {}.heartbeat",
+        "SELECT /*+ MAX_EXECUTION_TIME({}) */ CONCAT(server_uuid, ' ', name) AS servers, \
+         {WRITER} = @@server_uuid AS own FROM {}.heartbeat",
         (limit / 4).as_millis().max(1),
         identifier(schema)
     );
@@ -80,8 +81,9 @@ async fn find_managed(
     };
 
     for (index, row) in status.iter().enumerate() {
-        let source_uuid = row.text("Source_UUID");
-        if primaries.iter().any(|primary| primary.text("writer") == source_uuid) {
+        let source_uuid = row.text_or_empty("Source_UUID");
+        let names_source = |primary: &Row| primary.text_or_empty("servers").contains(&source_uuid);
+        if !source_uuid.is_empty() && primaries.iter().any(names_source) {
             return Ok(Some(index));
         }
     }
