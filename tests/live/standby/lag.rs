@@ -1,9 +1,9 @@
-//! A source whose replicas lag.
+//! Failovers while appliers lag.
 
 use std::time::Duration;
 
-use support::test_bed::LIMIT;
-use support::{Direction, run};
+use support::test_bed::{LIMIT, says};
+use support::{Direction, Kind, run};
 use tokio::time::sleep;
 
 use super::bed::{Bed, command, head, options, reports};
@@ -11,7 +11,7 @@ use super::faults::{assert_no_clone, recover};
 
 #[test]
 #[ignore = "needs root"]
-fn a_failover_of_a_source_with_lagging_replicas_needs_no_clone() {
+fn a_failover_with_lagging_appliers_needs_no_clone_at_either_site() {
     run("standby_lag", async |sandbox| {
         let bed = Bed::start(&sandbox, options()).await;
         let east = &bed.sites.east;
@@ -42,6 +42,24 @@ fn a_failover_of_a_source_with_lagging_replicas_needs_no_clone() {
         drop(locks);
 
         assert_no_clone(&recover(&bed).await);
+
+        // The old standby leader keeps receiving without its agent, and gets ahead of a successor that lags.
+        let old_leader = head(west).await;
+        old_leader.kill(Kind::Agent);
+        let has_successor = |topology: &serde_json::Value| {
+            topology["link"]["leader"]
+                .as_str()
+                .is_some_and(|name| name != old_leader.name)
+        };
+        west.wait_for_topology("it has another leader", LIMIT, has_successor)
+            .await;
+        let lock = head(west).await.hold("LOCK TABLES app.t READ").await;
+        bed.writers.wait_for_acknowledged(100).await;
+        old_leader.start(Kind::Agent);
+        says(west, &old_leader.name, "following").await;
+        drop(lock);
+
+        assert_eq!(recover(&bed).await, [""; 0]);
         bed.end().await;
     });
 }

@@ -4,6 +4,7 @@
 //! side changes only its own `topology`, and watches the other's.
 
 pub(crate) mod activation;
+pub(crate) mod ahead;
 mod choice;
 pub mod follow;
 pub mod forced;

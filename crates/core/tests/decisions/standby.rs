@@ -597,3 +597,26 @@ fn writes_on_a_replaced_server_are_reported() {
             .contains("has 1 transaction")
     );
 }
+
+#[test]
+fn a_former_leader_that_is_ahead_is_not_compared_before_the_source_was_read() {
+    let mut world = replica();
+    *world.topology() = sides::as_standby(world.topology(), link(1, true), Reason::Standby, Wall::default());
+    world.channel().source = address("db9");
+    world.channel().retrieved = gtids(500);
+    world.assert_step(&["StopIo"]);
+
+    world.channel().io = mysql_ha_core::model::facts::IoThread::No;
+    world.succeeded(MysqlKind::StopIo, NOW - Duration::from_secs(1));
+    assert!(
+        world
+            .step()
+            .outcome
+            .detail
+            .text()
+            .contains("is ahead of the standby leader")
+    );
+
+    sees(&mut world, link(1, false));
+    world.assert_step(&["Replicate"]);
+}

@@ -1,0 +1,51 @@
+//! A member that has more of the source's transactions than the standby leader, as a former standby leader may.
+//!
+//! Those transactions are errant only if the source lacks them. A comparison with the standby leader alone would report
+//! a healthy server as diverged, and advise a clone.
+
+use super::trust;
+use crate::context::Context;
+use crate::decision::Outcome;
+use crate::model::action::{MysqlAction, MysqlKind};
+use crate::model::facts::IoThread;
+use crate::model::reason::Reason;
+use crate::model::records::Role;
+use crate::model::time::Moment;
+use crate::records::topology;
+
+/// Delays a member's change of source until its transactions can be judged. `None` if they can, or in an active cluster.
+pub(crate) fn await_source(ctx: &Context<'_>) -> Option<Outcome> {
+    let link = ctx.standby()?;
+    let facts = ctx.facts()?;
+    let channel = facts.channel.as_ref()?;
+    let remote = &ctx.view.server.remote;
+
+    let mut unexplained = facts
+        .received()
+        .subtract(&topology::acknowledged(&ctx.topology()?.record, ctx));
+    if let Some(source) = &remote.head {
+        unexplained = unexplained.subtract(&source.executed);
+    }
+    let is_ahead = !unexplained.of_others(&facts.server_uuid).is_empty();
+
+    // No reading of the source can keep up with a running IO thread.
+    if channel.io != IoThread::No && (is_ahead || link.servers.contains(&channel.source)) {
+        let text = "stopping the IO thread, because this server may be ahead of the standby leader";
+        return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).mysql(MysqlAction::StopIo));
+    }
+
+    let stopped_at = ctx.attempts(MysqlKind::StopIo).succeeded_at().unwrap_or(Moment(0));
+    let has_later_reading = match &remote.agent {
+        Some(agent) => trust::has_read_since(agent, stopped_at),
+        None => remote.read_at > Some(stopped_at),
+    };
+    if !is_ahead || (has_later_reading && remote.head.is_some()) {
+        return None;
+    }
+
+    let text = format!(
+        "this server is ahead of the standby leader; waiting for a report of {}",
+        link.remote
+    );
+    Some(Outcome::wait(Role::Replica, Reason::Repointing, text))
+}
