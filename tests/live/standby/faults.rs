@@ -420,7 +420,8 @@ fn chaos_from_a_dump_loses_only_what_a_forced_promotion_gives_up() {
 /// One or two faults at a time, often during a site switchover or with lagging appliers. Every sixth round loses a site,
 /// and only that may take a clone. `LASTING=1800` runs for half an hour.
 async fn chaos(bed: Bed) {
-    let (mut rng, until) = (Rng::new(seed()), Instant::now() + lasting(Duration::from_secs(30)));
+    let mut rng = Rng::new(seed());
+    let until = Instant::now() + lasting(Duration::from_secs(30));
     let mut given_up = BTreeSet::new();
     recover(&bed).await;
     for round in (1..).take_while(|_| Instant::now() < until) {

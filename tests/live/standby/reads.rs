@@ -46,7 +46,8 @@ async fn reads_from(router: &Router, cluster: &Cluster) -> Conn {
 fn reads_go_to_the_standby_only_while_the_active_site_serves_none() {
     run("standby_reads", async |sandbox| {
         let bed = Bed::start(&sandbox, options()).await;
-        let (east, west) = (&bed.sites.east, &bed.sites.west);
+        let east = &bed.sites.east;
+        let west = &bed.sites.west;
         let standby = json!({"cluster": "west", "zookeeper": west.ensemble()});
         let settings = json!({"standby": standby, "standby_reads": true, "max_lag": "3s", "wait": "10s"});
         let router = east.start_router(settings.clone());

@@ -35,7 +35,8 @@ async fn wait_until_true(host: &Host, query: &str) {
 fn a_promotion_applies_what_it_can_saves_the_rest_and_waits_once() {
     run("standby_relay_log", async |sandbox| {
         let bed = Bed::start(&sandbox, options()).await;
-        let (east, west) = (&bed.sites.east, &bed.sites.west);
+        let east = &bed.sites.east;
+        let west = &bed.sites.west;
         let primary = head(east).await;
         let leader = head(west).await;
         primary.execute(&["CREATE TABLE app.r (id INT PRIMARY KEY)"]).await;

@@ -88,7 +88,7 @@ async fn bring_east_back(bed: &mut Bed) {
     reports(&bed.sites.east, &["has diverged", "saved"]).await;
 }
 
-/// Verifies the upgraded sites, and moves the writes back to east.
+/// Verifies the upgraded sites, and makes east active again.
 async fn drill(bed: Bed, previous: &Path) {
     let [east, west] = bed.sites.both();
     for cluster in [west, east] {

@@ -66,7 +66,10 @@ fn assess(cluster: &ClusterSnapshot, topology: &Topology, name: &str) -> Option<
         return None;
     }
 
-    let (Some(agent), Some(server)) = (agent, agent.and_then(|agent| agent.server.as_ref())) else {
+    let Some(agent) = agent else {
+        return Some(Voter::Unavailable);
+    };
+    let Some(server) = &agent.server else {
         return Some(Voter::Unavailable);
     };
     if problems::has(agent, IneligibleKind::Unobserved) {
