@@ -13,12 +13,27 @@ use crate::model::records::Role;
 use crate::model::time::Moment;
 use crate::records::topology;
 
-/// Delays a member's change of source until its transactions can be judged. `None` if they can, or in an active cluster.
-pub(crate) fn await_source(ctx: &Context<'_>) -> Option<Outcome> {
+/// Delays a member's change of source to the address `upstream` until its transactions can be judged. `None` if they
+/// can, or in an active cluster.
+pub(crate) fn await_source(ctx: &Context<'_>, upstream: &str) -> Option<Outcome> {
     let link = ctx.standby()?;
     let facts = ctx.facts()?;
-    let channel = facts.channel.as_ref()?;
     let remote = &ctx.view.server.remote;
+
+    // Only another comparison can clear a member that has been judged.
+    if !ctx.view.server.errant.is_empty() {
+        return None;
+    }
+
+    // An attached member gets no further ahead, so any reading will do. A working channel is never stopped for one.
+    if let Some(channel) = &facts.channel
+        && channel.source == upstream
+    {
+        let is_working = channel.io == IoThread::Yes && channel.sql_running;
+        if is_working || remote.head.is_some() {
+            return None;
+        }
+    }
 
     let mut unexplained = facts
         .received()
@@ -29,7 +44,10 @@ pub(crate) fn await_source(ctx: &Context<'_>) -> Option<Outcome> {
     let is_ahead = !unexplained.of_others(&facts.server_uuid).is_empty();
 
     // No reading of the source can keep up with a running IO thread.
-    if channel.io != IoThread::No && (is_ahead || link.servers.contains(&channel.source)) {
+    if let Some(channel) = &facts.channel
+        && channel.io != IoThread::No
+        && (is_ahead || link.servers.contains(&channel.source))
+    {
         let text = "stopping the IO thread, because this server may be ahead of the standby leader";
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).mysql(MysqlAction::StopIo));
     }

@@ -161,7 +161,7 @@ fn applier_stays_stopped_under_a_backup_unless_commits_need_the_replica() {
 }
 
 /// Advances time, with a fresh probe and lease renewal.
-fn later(world: &mut World, after: Duration) {
+pub(crate) fn later(world: &mut World, after: Duration) {
     world.now = world.now + after;
     world.view.server.facts.as_mut().unwrap().1 = world.now;
     if let Node::Present(lease) = &mut world.view.snapshot.lease {

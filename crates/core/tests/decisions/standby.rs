@@ -5,10 +5,12 @@ use std::time::Duration;
 use fixtures::world::{NOW, World, address, gtids, names, primary, promoted, replica, request, seen, uuid, vacant};
 use mysql_ha_core::context::Context;
 use mysql_ha_core::model::action::MysqlKind;
+use mysql_ha_core::model::facts::IoThread;
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::link::{ForgottenGtids, GtidReset, Link, Remote};
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{DurabilityMode, Progress, Sent, SwitchoverRequest};
+use mysql_ha_core::model::rejoin::RejoinRequest;
 use mysql_ha_core::model::remote::{RemoteServer, RemoteView};
 use mysql_ha_core::model::results::HookRun;
 use mysql_ha_core::model::rule::Rule;
@@ -18,6 +20,8 @@ use mysql_ha_core::model::time::{Moment, Wall};
 use mysql_ha_core::readiness::{self, Readiness};
 use mysql_ha_core::report::agent_record::agent_record;
 use mysql_ha_core::standby::sides;
+
+use super::repair::later;
 
 pub(crate) fn link(generation: u32, standby: bool) -> Link {
     Link::new(
@@ -363,7 +367,7 @@ fn blocked(request: SwitchoverRequest, age: u64) -> World {
     let mut world = leader();
     world.view.snapshot.switchover = Node::Present(seen(request, 0, Duration::from_secs(age)));
     world.view.server.remote = RemoteView::default();
-    world.channel().io = mysql_ha_core::model::facts::IoThread::No;
+    world.channel().io = IoThread::No;
     world.succeeded(MysqlKind::StopIo, NOW);
     world.channel().retrieved = gtids(12);
     world.channel().sql_running = false;
@@ -606,7 +610,7 @@ fn a_former_leader_that_is_ahead_is_not_compared_before_the_source_was_read() {
     world.channel().retrieved = gtids(500);
     world.assert_step(&["StopIo"]);
 
-    world.channel().io = mysql_ha_core::model::facts::IoThread::No;
+    world.channel().io = IoThread::No;
     world.succeeded(MysqlKind::StopIo, NOW - Duration::from_secs(1));
     assert!(
         world
@@ -619,4 +623,65 @@ fn a_former_leader_that_is_ahead_is_not_compared_before_the_source_was_read() {
 
     sees(&mut world, link(1, false));
     world.assert_step(&["Replicate"]);
+}
+
+/// db2 has replicated from the standby leader, and has more than that has published. It has not read the source.
+fn member_ahead() -> World {
+    let mut world = replica();
+    world.step();
+    *world.topology() = sides::as_standby(world.topology(), link(1, true), Reason::Standby, Wall::default());
+    world.channel().retrieved = gtids(500);
+    world
+}
+
+#[test]
+fn a_rejoin_waits_for_the_source_and_is_answered_without_it() {
+    let mut world = member_ahead();
+    world.channel().source = address("db9");
+    world.view.server.rejoin = Some(RejoinRequest {
+        operation: "op".into(),
+        clone: false,
+        allow_data_loss: false,
+        data_complete: false,
+        from: None,
+        epoch: None,
+    });
+    world.assert_step(&["StopIo"]);
+
+    world.channel().io = IoThread::No;
+    world.assert_step(&[]);
+    world
+        .clone()
+        .with(|w| sees(w, link(1, false)))
+        .assert_step(&["Replicate"]);
+
+    later(&mut world, Duration::from_secs(61));
+    world.assert_step(&["Rejoined"]);
+}
+
+#[test]
+fn a_repair_waits_for_the_source_without_using_up_an_attempt() {
+    let mut world = member_ahead();
+    world.channel().source = address("db9");
+    world.assert_step(&[]);
+    later(&mut world, Duration::from_secs(2));
+    world.assert_step(&["StopIo"]);
+
+    world.channel().io = IoThread::No;
+    world.assert_step(&[]);
+
+    sees(&mut world, link(1, false));
+    assert_eq!(names(&world.step())[0], "Replicate");
+}
+
+#[test]
+fn an_attached_member_is_repaired_without_stopping_its_io_thread() {
+    let mut world = member_ahead();
+    sees(&mut world, link(1, false));
+    world.channel().sql_running = false;
+    world.channel().sql_error = "an error".into();
+    world.step();
+
+    later(&mut world, Duration::from_secs(2));
+    assert_eq!(names(&world.step())[0], "Replicate");
 }

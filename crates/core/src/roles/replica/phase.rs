@@ -13,7 +13,6 @@ use crate::model::message::Message;
 use crate::model::records::Maintenance;
 use crate::model::rejoin::RejoinRequest;
 use crate::recovery::preconditions::PendingClone;
-use crate::standby::ahead;
 
 /// Evidence that the agent may change the channel: no operator holds it, and both GTID histories are intact.
 struct Managed<'a>(Available<'a>);
@@ -157,9 +156,6 @@ fn attached<'a>(
     if source::needs_change(server.facts, upstream) {
         if local.may_still_commit(ctx) {
             return Err(Phase::FencingFormerPrimary);
-        }
-        if let Some(outcome) = ahead::await_source(ctx) {
-            return Err(Phase::Comparing(outcome));
         }
         return Err(Phase::ChangingSource);
     }

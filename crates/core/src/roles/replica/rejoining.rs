@@ -23,6 +23,7 @@ use crate::records::topology;
 use crate::recovery::clone;
 use crate::recovery::preconditions::{self, PendingClone};
 use crate::retry;
+use crate::standby::ahead;
 
 /// How long `rejoin` waits for replication to start before it reports failure. MySQL keeps retrying afterwards.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -197,8 +198,12 @@ fn keep_connecting(server: Available<'_>, replica: &mut Replica, request: &Rejoi
         None => None,
     };
 
-    if attempts.has_returned() && ctx.now.since(asked) > CONNECT_TIMEOUT {
-        let why = error.unwrap_or_else(|| "replication is not running, and MySQL reports no error".into());
+    // A member that waits for the standby's source may never make an attempt.
+    let delay = ahead::await_source(ctx, upstream.address).map(|wait| wait.detail);
+    if (attempts.has_returned() || delay.is_some()) && ctx.now.since(asked) > CONNECT_TIMEOUT {
+        let why = delay
+            .or(error)
+            .unwrap_or_else(|| "replication is not running, and MySQL reports no error".into());
         let seconds = CONNECT_TIMEOUT.as_secs();
         let detail = why.context(format!("not replicating from {} after {seconds} s", upstream.name));
         return clone::finish(&request.operation, Reason::ReplicationBroken, detail);

@@ -36,6 +36,7 @@ use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, IneligibleKind, Maintenance, Role};
 use crate::retry::{self, Retry, TRIES};
+use crate::standby::ahead;
 
 /// A replication fault that the agent can repair.
 struct Fault {
@@ -262,6 +263,11 @@ pub(super) fn repair_replication(
     if ctx.now < repair.due {
         let text = describe_wait(description, repair, repair.due.until(ctx.now));
         return Some(Outcome::wait(Role::Replica, Reason::ReplicationBroken, text));
+    }
+
+    // This wait must not use up an attempt.
+    if let Some(wait) = ahead::await_source(ctx, upstream.address) {
+        return Some(wait);
     }
 
     let tries = repair.tries + 1;

@@ -18,6 +18,7 @@ use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{Handover, MemberState, Role};
 use crate::retry::{self, Retry};
+use crate::standby::ahead;
 use crate::switchover::Switchover;
 
 /// How long the old primary in a switchover waits for its record to be published before it connects without semi-sync.
@@ -61,9 +62,12 @@ pub(super) fn attach(server: Available<'_>, replica: &mut Replica, local: &Local
 
     match change_status(ctx, replica, upstream.address, MysqlKind::Replicate) {
         ChangeStatus::Due => change(ctx, replica, upstream, Reason::Repointing, text),
-        ChangeStatus::Pending => Outcome::wait(Role::Replica, Reason::Repointing, text)
-            .mysql(change_action(ctx, upstream))
-            .urgent(),
+        ChangeStatus::Pending => match ahead::await_source(ctx, upstream.address) {
+            Some(wait) => wait,
+            None => Outcome::wait(Role::Replica, Reason::Repointing, text)
+                .mysql(change_action(ctx, upstream))
+                .urgent(),
+        },
         ChangeStatus::BackingOff => Outcome::wait(Role::Replica, Reason::Repointing, text).urgent(),
     }
 }
@@ -86,7 +90,8 @@ pub(super) fn needs_change(facts: &ServerFacts, upstream: &Upstream<'_>) -> bool
     channel.io == IoThread::No && !broken
 }
 
-/// Starts replication from `upstream`, with semi-sync if this member may acknowledge.
+/// Starts replication from `upstream`, with semi-sync if this member may acknowledge. A standby's member may have to
+/// wait first.
 pub(super) fn change(
     ctx: &Context<'_>,
     replica: &mut Replica,
@@ -94,6 +99,10 @@ pub(super) fn change(
     reason: Reason,
     text: impl Into<Message>,
 ) -> Outcome {
+    if let Some(wait) = ahead::await_source(ctx, upstream.address) {
+        return wait;
+    }
+
     let incarnation = ctx.facts().map_or("", |facts| &facts.incarnation);
     replica.source_change = Some(SourceChange::new(upstream.address, incarnation, ctx.now));
     Outcome::wait(Role::Replica, reason, text)
