@@ -230,7 +230,7 @@ async fn plan(
     let source_replicas = source_cluster.into_iter().flat_map(upstream_replicas::donors);
     link.upstreams = source_replicas.map(|server| server.server_uuid).collect();
 
-    let data = choose_data(config, own, &link.remote, &address, &server_view, args.data).await?;
+    let data = choose_data(config, own, &link.remote, &address, &server_view, args.data, reporter).await?;
     if data == Data::Replace {
         link.allow_data_loss = args.allow_data_loss;
         check_clones(config, own, &link, &address, reporter).await?;
@@ -282,6 +282,7 @@ async fn choose_data(
     source_address: &str,
     source_view: &RemoteView,
     requested: Option<Data>,
+    reporter: &dyn Reporter,
 ) -> Result<Data, Message> {
     let topology = findings::topology(own)?;
     let agent = findings::agent(own, &config.name)?;
@@ -307,6 +308,11 @@ async fn choose_data(
     let data = follow::choose(&sides, topology, requested)?;
     if data == Data::Keep && remote.is_cluster() {
         follow::check_gtid_reset(&sides, topology)?;
+    }
+    if data == Data::Keep
+        && let Some(warning) = follow::unrelated_data(&sides)
+    {
+        reporter.step(&format!("Warning: {warning}\n"));
     }
 
     let can_become_leader = allows_promotion(agent) && !own.has_pause_request();

@@ -108,6 +108,22 @@ fn check_direction(sides: &Sides<'_>, topology: &Topology) -> Result<(), Message
     Ok(())
 }
 
+/// Returns a warning if the cluster has data, and no GTID shows that it came from the source.
+///
+/// That is no reason to refuse. A cluster with tables of its own may replay the source's logs from the beginning.
+pub fn unrelated_data(sides: &Sides<'_>) -> Option<Message> {
+    let shares_transactions = sides
+        .own_servers()
+        .any(|server| !server.executed.intersection(&sides.source.executed).is_empty());
+    if sides.is_empty || shares_transactions {
+        return None;
+    }
+
+    let warning = Message::new("this cluster has data, but SHARES NO TRANSACTION with the source")
+        .and("the source's whole history will be applied on top of that data");
+    Some(warning.with_hint("check that this is the right source, and that a dump was loaded with its GTIDs"))
+}
+
 /// Checks that every member can forget the GTIDs that the source cluster lacks.
 ///
 /// # Errors

@@ -19,6 +19,7 @@ use mysql_ha_core::model::snapshot::Node;
 use mysql_ha_core::model::time::{Moment, Wall};
 use mysql_ha_core::readiness::{self, Readiness};
 use mysql_ha_core::report::agent_record::agent_record;
+use mysql_ha_core::standby::follow::{self, Data, Sides};
 use mysql_ha_core::standby::sides;
 
 use super::repair::later;
@@ -684,4 +685,34 @@ fn an_attached_member_is_repaired_without_stopping_its_io_thread() {
 
     later(&mut world, Duration::from_secs(2));
     assert_eq!(names(&world.step())[0], "Replicate");
+}
+
+#[test]
+fn keeping_data_that_shares_no_transaction_with_the_source_is_allowed_with_a_warning() {
+    let mut world = replica();
+    let topology = world.topology().clone();
+    let source = RemoteServer {
+        executed: GtidSet::all_of(&uuid("db9")),
+        ..RemoteServer::default()
+    };
+
+    let with_dump = gtids(9).union(&source.executed);
+    for (executed, is_empty, warns) in [
+        (gtids(9), false, true),
+        (gtids(9), true, false),
+        (with_dump, false, false),
+    ] {
+        world.agent("db1").executed = executed;
+        let sides = Sides {
+            own: &world.view.snapshot,
+            source: &source,
+            is_empty,
+            clone: Ok(()),
+        };
+        assert_eq!(
+            follow::choose(&sides, &topology, Some(Data::Keep)).ok(),
+            Some(Data::Keep)
+        );
+        assert_eq!(follow::unrelated_data(&sides).is_some(), warns);
+    }
 }
