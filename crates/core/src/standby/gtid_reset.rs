@@ -136,7 +136,9 @@ pub(crate) fn step(ctx: &Context<'_>) -> Option<Outcome> {
         return Some(outcome);
     }
 
-    let is_same_server = facts.server_uuid == *uuid;
+    // An erased data directory may keep its `server_uuid`. An interrupted reset also has no GTIDs, but has tables.
+    let is_erased = facts.executed.is_empty() && !facts.heartbeat_table;
+    let is_same_server = facts.server_uuid == *uuid && !is_erased;
     let is_done = is_same_server && facts.executed == *after;
     if is_same_server && !is_done && may_reset(ctx, facts, before) {
         return Some(reset(ctx, facts, after));

@@ -145,22 +145,13 @@ pub(crate) fn scenarios(case: &mut impl FnMut(Rule, &'static str, &'static str, 
         ("Members", "it has other transactions, and stays as it is", gtids(10)),
         ("", "it has finished, and has not published that", gtids(3)),
     ] {
-        let mut own = link(1, true);
-        own.gtid_reset = Some(GtidReset::Running {
-            pending: [uuid("db2")].into(),
-        });
-
-        let mut world = replica();
-        world.topology().link = Some(own);
-        world.topology().forgotten = Some(ForgottenGtids {
-            before: gtids(9),
-            after: gtids(3),
-        });
-        world.topology().detached.insert(uuid("db2"));
-        world.facts().executed = executed;
-        world.facts().channel = None;
-        world.facts().semi_sync.replica = None;
-        case(Rule::ResetGtids, "standby", actions, what, world);
+        case(
+            Rule::ResetGtids,
+            "standby",
+            actions,
+            what,
+            resetting(executed, gtids(3)),
+        );
     }
     case(Rule::Seed, "rebuilding", "StopIo", "the data is to be replaced", {
         replica().with(|w| {
@@ -714,5 +705,38 @@ fn keeping_data_that_shares_no_transaction_with_the_source_is_allowed_with_a_war
             Some(Data::Keep)
         );
         assert_eq!(follow::unrelated_data(&sides).is_some(), warns);
+    }
+}
+
+/// db2 has `executed`, and is due to reset its GTIDs to `after`.
+fn resetting(executed: GtidSet, after: GtidSet) -> World {
+    let mut own = link(1, true);
+    own.gtid_reset = Some(GtidReset::Running {
+        pending: [uuid("db2")].into(),
+    });
+
+    let mut world = replica();
+    world.topology().link = Some(own);
+    world.topology().forgotten = Some(ForgottenGtids {
+        before: gtids(9),
+        after,
+    });
+    world.topology().detached.insert(uuid("db2"));
+    world.facts().executed = executed;
+    world.facts().channel = None;
+    world.facts().semi_sync.replica = None;
+    world
+}
+
+#[test]
+fn an_erased_member_gets_no_gtids_and_stays_detached() {
+    for after in [gtids(3), GtidSet::new()] {
+        let mut world = resetting(GtidSet::new(), after);
+        world.facts().heartbeat_table = false;
+
+        let decision = world.step();
+        assert_eq!(names(&decision), ["Members"]);
+        world.commit(&decision);
+        assert!(world.topology().detached.contains(&uuid("db2")));
     }
 }
