@@ -26,6 +26,7 @@ use super::observers::addresses::Addresses;
 use super::observers::disk_space::watch_disk_space;
 use super::observers::diverged::watch_errant;
 use super::observers::last_seen::record_last_seen;
+use super::observers::lifecycle::watch_lifecycle;
 use super::observers::no_ops::watch_no_ops;
 use super::observers::rehearsal::rehearse;
 use super::observers::remote::watch_remote;
@@ -289,6 +290,7 @@ fn start_recorders(ctx: &TaskContext) {
 fn start_monitors(ctx: &TaskContext, rotated_config: watch::Receiver<Config>, watermarks: watch::Sender<GtidSet>) {
     tokio::spawn(watch_connections(ctx.clone()));
     tokio::spawn(watch_disk_space(ctx.shared.server.clone()));
+    tokio::spawn(watch_lifecycle(ctx.clone()));
     tokio::spawn(watch_remote(ctx.clone(), rotated_config.clone()));
     tokio::spawn(watch_certificate(ctx.clone(), rotated_config.clone()));
     tokio::spawn(watch_unlogged_writes(ctx.clone()));

@@ -319,7 +319,11 @@ async fn status_command(config: &Config, json: bool, watch: bool) -> Result<Exit
     let node = session::node_config(config, "status")?;
     let screen = Screen::of_stdout(watch && !json);
     loop {
-        let status = session::status(&mut tree, &node).await;
+        let mut status = session::status(&mut tree, &node).await;
+        if let Some(lifecycle) = crate::store::lifecycle(config).read() {
+            status = status.with_local_lifecycle(&tree.now(), &config.name, lifecycle);
+        }
+
         let text = if json {
             to_json(&status)
         } else {

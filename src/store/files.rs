@@ -12,6 +12,7 @@ use super::formats::{AgentState, Home, Killed, Member};
 use super::import;
 use crate::config::Config;
 use mysql_ha_core::model::filtered::FilteredData;
+use mysql_ha_core::model::lifecycle::Lifecycle;
 use mysql_ha_core::model::rejoin::{CloneRecord, RejoinRequest};
 use mysql_ha_core::recovery::rewind::{LastSeen, StartedOn};
 
@@ -130,6 +131,12 @@ pub fn channel_options<T: Serialize + DeserializeOwned>(state_dir: &Path) -> Sta
 /// The router's topology cache. `T` is the client library's `LastTopology`, which the store must not depend on.
 pub fn topology_cache<T: Serialize + DeserializeOwned>(state_dir: &Path) -> StateFile<T> {
     StateFile::json(RawFile::in_state_dir(state_dir, "topology.json"))
+}
+
+/// The report of a container's setup, which the agent publishes. [`remove_all`] keeps it.
+pub fn lifecycle(config: &Config) -> StateFile<Lifecycle> {
+    // Without the extension, it would share its temporary file with `killed`.
+    StateFile::json(RawFile::in_run_dir(config, "lifecycle.json").creating_directory())
 }
 
 /// See [`super::ExitRecord`].

@@ -353,6 +353,7 @@ pub fn record(name: &str, instance: &str) -> AgentRecord {
         never_degrades: false,
         standby_grace_s: None,
         standby_grace_end: None,
+        lifecycle: None,
         login_denied: false,
         rotation: None,
         fingerprints: Default::default(),

@@ -31,6 +31,7 @@ pub mod recovery;
 pub mod report;
 mod retry;
 mod roles;
+mod setup;
 pub mod standby;
 pub mod switchover;
 pub mod verification;

@@ -31,6 +31,7 @@ pub fn restore_server(config: &Config, boot_id: &str) -> ServerCell {
         manually_fenced,
         clone_record,
         has_restore_file,
+        lifecycle: store::lifecycle(config).read(),
         ..files.server(now())
     };
     ServerCell::new(server, files)

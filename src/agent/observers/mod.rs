@@ -5,6 +5,7 @@ pub(crate) mod disk_space;
 pub mod diverged;
 mod errant_binlogs;
 pub(crate) mod last_seen;
+pub(crate) mod lifecycle;
 pub(crate) mod no_ops;
 pub(crate) mod rehearsal;
 pub(crate) mod remote;

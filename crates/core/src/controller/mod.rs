@@ -27,8 +27,9 @@ use super::roles::replica::state::Replica;
 use super::roles::replica::{self, probe, source};
 use super::roles::resume;
 use super::standby::{self, gtid_reset, seed, sides};
-use super::{flushing, switchover};
+use super::{flushing, setup, switchover};
 use crate::model::action::{Action, AwaitedHook, MysqlAction, Purpose};
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{Mode, Role, Topology};
 use crate::model::rule::Rule;
@@ -317,7 +318,12 @@ impl Controller {
     }
 
     /// Combines the outcome with the state that the agent's other tasks need. Also advances a primary's flow control.
-    fn build_decision(&mut self, ctx: &Context<'_>, rule: Rule, outcome: Outcome) -> Decision {
+    fn build_decision(&mut self, ctx: &Context<'_>, rule: Rule, mut outcome: Outcome) -> Decision {
+        // The container does what the hints would ask of an operator.
+        if setup::is_local(ctx) {
+            outcome.detail = Message::new(outcome.detail.text());
+        }
+
         let heartbeat_write = ctx.may_write() && ctx.writable() && !self.local.switchover.is_disabling_writes();
         let commit_delay = match &mut self.state {
             State::Primary(primary) => primary.flow_control.step(ctx, heartbeat_write),

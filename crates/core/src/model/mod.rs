@@ -21,4 +21,4 @@ pub mod unit;
 pub mod view;
 pub mod voting;
 
-pub use mysql_ha_topology::model::{gtid, link, message, reason, records, snapshot, time, unverified};
+pub use mysql_ha_topology::model::{gtid, lifecycle, link, message, reason, records, snapshot, time, unverified};

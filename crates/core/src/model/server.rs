@@ -9,6 +9,7 @@ use super::fence::FenceStatus;
 use super::filtered::FilteredData;
 use super::gtid::GtidSet;
 use super::high_water_mark::HighWaterMark;
+use super::lifecycle::Lifecycle;
 use super::message::Message;
 use super::records::{CertificateReport, DivergenceRecord, Rehearsals, Rotation, Stage};
 use super::rejoin::{CloneProgress, CloneRecord, RejoinRequest, RejoinResult};
@@ -91,6 +92,8 @@ pub struct Server {
     pub rehearsals: Option<Rehearsals>,
     /// The other side of the cluster's link, if it has one.
     pub remote: RemoteView,
+    /// The progress of the member's setup. Only a member in a container has it.
+    pub lifecycle: Option<Lifecycle>,
     /// The progress of the last rotation of secrets.
     pub rotation: Option<Rotation>,
     /// The fingerprints of the secrets that the agent has loaded.

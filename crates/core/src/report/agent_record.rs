@@ -68,6 +68,7 @@ pub fn agent_record(
             .and_then(|decision| decision.standby_grace)
             .map(|left| left.as_secs()),
         standby_grace_end: decision.and_then(|decision| decision.standby_grace_end.clone()),
+        lifecycle: server.lifecycle.clone(),
     }
 }
 

@@ -21,6 +21,7 @@ mod gray;
 mod history;
 mod hooks;
 mod large_transactions;
+mod lifecycle;
 mod maintenance;
 mod non_sync;
 mod operator;

@@ -7,11 +7,15 @@ use serde::Serialize;
 
 use crate::eligibility::non_sync;
 use crate::findings;
+use crate::model::lifecycle::Lifecycle;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
-use crate::model::records::{AgentRecord, Maintenance, MemberState, Progress, Role, ServerRecord, Topology};
+use crate::model::records::{
+    AgentRecord, Maintenance, MemberState, Progress, RejoinProgress, Role, ServerRecord, Topology,
+};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::readiness::Ages;
+use crate::setup;
 use crate::verification;
 
 /// Grace period for a member to resume replication after a switchover.
@@ -64,6 +68,11 @@ impl MemberStatus {
     /// Returns what the agent last published about its server.
     pub(crate) fn server(&self) -> Option<&ServerRecord> {
         self.agent.as_ref()?.server.as_ref()
+    }
+
+    /// Returns the report of the member's container.
+    pub(super) fn lifecycle(&self) -> Option<&Lifecycle> {
+        self.agent.as_ref()?.lifecycle.as_ref()
     }
 
     pub(super) fn is_writable(&self) -> bool {
@@ -130,7 +139,7 @@ fn member_status(name: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> MemberS
         maintenance: snapshot.maintenance_of(name).cloned(),
         source: server.and_then(|server| source_name(snapshot, server)),
         unapplied: server.map(|server| server.retrieved.subtract(&server.executed).count()),
-        agent: published.map(|agent| record_for_display(agent, age)),
+        agent: published.map(|agent| record_for_display(snapshot, agent, age)),
         age_ms,
         stale_ms: if is_stale { age_ms } else { None },
         verified_at: verified_at.map(|at| at.0.clone()),
@@ -141,8 +150,11 @@ fn member_status(name: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> MemberS
 }
 
 /// Returns the copy of an agent's record that the status shows. `age` is the record's age, if that is known.
-fn record_for_display(published: &AgentRecord, age: Option<Duration>) -> AgentRecord {
+fn record_for_display(snapshot: &ClusterSnapshot, published: &AgentRecord, age: Option<Duration>) -> AgentRecord {
     let mut agent = published.clone();
+    if let Some(lifecycle) = setup::of(snapshot, &published.name) {
+        show_setup(&mut agent, lifecycle);
+    }
 
     // Without `zookeeper.auth` the fingerprints have no key, so they must not leave ZooKeeper.
     agent.fingerprints.clear();
@@ -156,6 +168,25 @@ fn record_for_display(published: &AgentRecord, age: Option<Duration>) -> AgentRe
         server.lag_ms = u64::try_from(age.as_millis()).ok();
     }
     agent
+}
+
+/// Replaces the agent's diagnosis of a server that is being set up with its container's report.
+fn show_setup(agent: &mut AgentRecord, lifecycle: &Lifecycle) {
+    // Only the agent knows how far a clone is, or why one of its actions keeps failing.
+    let progress = agent.rejoin.as_ref().map(|rejoin| rejoin.progress);
+    let mut detail = lifecycle.detail.clone();
+    if agent.needs_operator || matches!(progress, Some(RejoinProgress::Asked | RejoinProgress::Copying)) {
+        detail = detail.and(agent.detail.text());
+    }
+    agent.detail = detail;
+
+    if let Some(server) = &mut agent.server {
+        server.blocked = server.blocked.as_ref().map(|why| Message::new(why.text()));
+        server.rehearsals = None;
+        for ineligible in &mut server.ineligible {
+            ineligible.why = Message::new(ineligible.why.text());
+        }
+    }
 }
 
 /// Returns the member that `server` replicates from. `None` if it is not a replica, or no member has that address.
@@ -197,7 +228,9 @@ fn intended_role(name: &str, topology: &Topology, snapshot: &ClusterSnapshot) ->
 /// The members, grouped by how their findings are reported.
 pub(super) struct MemberGroups<'a> {
     pub all: &'a [MemberStatus],
-    /// The members whose findings no maintenance silences. Each is either `rejoining` or `settled`.
+    /// The members outside maintenance that a container is still setting up. They are not expected to work yet.
+    pub in_setup: Vec<&'a MemberStatus>,
+    /// The other members whose findings no maintenance silences. Each is either `rejoining` or `settled`.
     pub in_service: Vec<&'a MemberStatus>,
     /// The members that are still changing their source just after a switchover. That is only a warning.
     pub rejoining: Vec<&'a MemberStatus>,
@@ -212,10 +245,10 @@ impl<'a> MemberGroups<'a> {
             was_switchover && (ages.between)(&topology.since, &ages.now).is_some_and(|age| age < REJOIN_GRACE)
         });
 
-        let in_service: Vec<&MemberStatus> = all
+        let (in_setup, in_service): (Vec<&MemberStatus>, Vec<&MemberStatus>) = all
             .iter()
             .filter(|member| !is_silenced(snapshot, &member.name))
-            .collect();
+            .partition(|member| setup::of(snapshot, &member.name).is_some());
         let (rejoining, settled) = in_service
             .iter()
             .copied()
@@ -223,6 +256,7 @@ impl<'a> MemberGroups<'a> {
 
         Self {
             all,
+            in_setup,
             in_service,
             rejoining,
             settled,

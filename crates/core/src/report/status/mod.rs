@@ -20,11 +20,13 @@ pub use self::warnings::unmanaged_replicas;
 use crate::context::Context;
 use crate::eligibility::candidates;
 use crate::model::gtid::GtidSet;
+use crate::model::lifecycle::Lifecycle;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{HistoryRecord, Topology};
-use crate::model::snapshot::ClusterSnapshot;
+use crate::model::snapshot::{ClusterSnapshot, Node};
 use crate::readiness::{self, Ages, Forecast, Readiness};
+use crate::setup;
 
 /// A snapshot of the cluster, as printed by `status --json`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -80,6 +82,18 @@ impl Status {
         } else {
             status.mark_stale(snapshot.lost_for(ctx.now))
         }
+    }
+
+    /// Shows the report of the caller's own container, the member `name`, if ZooKeeper does not know the cluster yet.
+    #[must_use]
+    pub fn with_local_lifecycle(mut self, snapshot: &ClusterSnapshot, name: &str, lifecycle: Lifecycle) -> Self {
+        let is_unknown = snapshot.is_usable() && matches!(snapshot.topology, Node::Absent) && self.members.is_empty();
+        if is_unknown && lifecycle.stage.is_unfinished() {
+            let unregistered = Message::new("the cluster is forming, and no agent has registered yet")
+                .with_hint("if this persists, read the log of the agent's container");
+            self.problems = vec![unregistered, lifecycle.detail.context(name)];
+        }
+        self
     }
 
     /// Adds failover readiness. An obstacle that is not yet reported becomes the first warning.
@@ -169,7 +183,9 @@ fn not_promoted(snapshot: &ClusterSnapshot) -> BTreeMap<String, Message> {
             continue;
         }
 
-        if let Some(why) = candidates::why_not_chosen(snapshot, &in_election, name, false) {
+        if setup::of(snapshot, name).is_some() {
+            reasons.insert(name.clone(), Message::new(format!("{name} is being set up")));
+        } else if let Some(why) = candidates::why_not_chosen(snapshot, &in_election, name, false) {
             reasons.insert(name.clone(), why);
         } else if let Some(why) = candidates::yields(snapshot, topology, name) {
             reasons.insert(name.clone(), why);

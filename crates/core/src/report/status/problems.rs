@@ -11,7 +11,8 @@ use crate::findings;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, MemberState, Mode, Topology};
-use crate::model::snapshot::ClusterSnapshot;
+use crate::model::snapshot::{ClusterSnapshot, Node};
+use crate::setup;
 use crate::verification;
 
 /// Returns everything that makes the cluster unhealthy: first what concerns all of it, and then each member's problems.
@@ -25,6 +26,7 @@ pub(super) fn all_problems(snapshot: &ClusterSnapshot, members: &MemberGroups<'_
     problems.extend(paused(snapshot));
     problems.extend(verification::unverified::finding(snapshot));
     problems.extend(settled.iter().copied().filter_map(certificate_problem));
+    problems.extend(members.in_setup.iter().copied().filter_map(certificate_problem));
     problems.extend(mixed_modes(snapshot));
     problems.extend(mismatched_settings(snapshot));
     problems.extend(settled.iter().filter_map(|member| invalid_source(snapshot, member)));
@@ -37,6 +39,11 @@ pub(super) fn all_problems(snapshot: &ClusterSnapshot, members: &MemberGroups<'_
         problems.extend(member_problems(snapshot, member, evictions.get(&member.name)));
     }
 
+    for member in &members.in_setup {
+        problems.push(member.message().context(&member.name));
+    }
+    problems.extend(members.in_service.iter().copied().filter_map(unfinished_setup));
+
     for member in &members.rejoining {
         problems.extend(differing_data(snapshot, &member.name));
     }
@@ -46,6 +53,7 @@ pub(super) fn all_problems(snapshot: &ClusterSnapshot, members: &MemberGroups<'_
 /// Returns the problem that heads the list: no `topology`, no agents, no primary, or degraded durability.
 fn worst_problem(snapshot: &ClusterSnapshot) -> Option<Message> {
     match findings::topology(snapshot) {
+        Err(_) if is_forming(snapshot) => Some(Message::new("the cluster is forming, and has no primary yet")),
         Err(missing) => Some(missing),
         // `topology.primary` is stale: without an agent, the server is fenced when its lease expires.
         Ok(_) if reports_no_agents(snapshot) => Some(
@@ -54,6 +62,22 @@ fn worst_problem(snapshot: &ClusterSnapshot) -> Option<Message> {
         ),
         Ok(topology) => topology_problem(topology),
     }
+}
+
+/// Returns whether containers are starting a new cluster. A member that is set up shows that the cluster has existed.
+fn is_forming(snapshot: &ClusterSnapshot) -> bool {
+    let is_new = matches!(snapshot.topology, Node::Absent) && snapshot.lost_topology.is_none();
+    let are_all_in_setup = snapshot.agents.keys().all(|name| setup::of(snapshot, name).is_some());
+    is_new && !snapshot.agents.is_empty() && are_all_in_setup
+}
+
+/// Reports what a container has left to do for a server that has joined.
+fn unfinished_setup(member: &MemberStatus) -> Option<Message> {
+    let lifecycle = member.lifecycle()?;
+    if !lifecycle.stage.is_unfinished() {
+        return None;
+    }
+    Some(lifecycle.detail.clone().context(&member.name))
 }
 
 /// Returns the worst problem that `topology` alone shows.

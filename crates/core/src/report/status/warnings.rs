@@ -15,6 +15,7 @@ use crate::model::reason::Reason;
 use crate::model::records::IneligibleKind;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::readiness;
+use crate::setup;
 use crate::standby::versions;
 
 /// Returns everything that needs attention but causes no harm yet, in the order in which it is shown.
@@ -45,6 +46,7 @@ pub(super) fn all_warnings(
         }
     }
 
+    warnings.extend(members.all.iter().filter_map(lifecycle_warning));
     warnings.extend(flow_control::describe(snapshot));
     warnings.extend(members.in_service.iter().copied().filter_map(missing_guard));
     warnings.extend(members.all.iter().filter_map(certificate_warning));
@@ -117,6 +119,15 @@ fn overdue_renewal(snapshot: &ClusterSnapshot, members: &[MemberStatus]) -> Opti
     )))
 }
 
+/// Warns about what the container of a member that is set up reports, such as a pending password.
+fn lifecycle_warning(member: &MemberStatus) -> Option<Message> {
+    let lifecycle = member.lifecycle()?;
+    if lifecycle.stage.is_unfinished() || lifecycle.detail.is_empty() {
+        return None;
+    }
+    Some(lifecycle.detail.clone().context(&member.name))
+}
+
 /// Warns that a member's guard is not running. This is only a warning, because the cluster works without a guard, and
 /// its restart must not page anyone.
 fn missing_guard(member: &MemberStatus) -> Option<Message> {
@@ -171,7 +182,7 @@ pub fn unmanaged_replicas(snapshot: &ClusterSnapshot) -> impl Iterator<Item = Me
 fn eligibility_warnings(snapshot: &ClusterSnapshot) -> Vec<Message> {
     let mut warnings = Vec::new();
     for (name, node) in &snapshot.agents {
-        if is_silenced(snapshot, name) {
+        if is_silenced(snapshot, name) || setup::of(snapshot, name).is_some() {
             continue;
         }
 
@@ -224,6 +235,7 @@ fn replication_refusals(snapshot: &ClusterSnapshot, candidate: &str) -> Vec<Mess
     let mut refusals = Vec::new();
     for (name, replica) in &snapshot.agents {
         if name != primary
+            && setup::of(snapshot, name).is_none()
             && let Some(obstacle) = rehearsals::between(&replica.record, candidate)
             && obstacle.refused
         {

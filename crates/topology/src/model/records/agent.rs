@@ -10,6 +10,7 @@ use super::durability::DurabilitySettings;
 use super::lease::Sent;
 use super::serde_helpers::is_false;
 use super::server::ServerRecord;
+use crate::model::lifecycle::Lifecycle;
 use crate::model::link::LinkReport;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
@@ -113,6 +114,9 @@ pub struct AgentRecord {
     /// When that time ends at the earliest, on the clock of the agent process that holds the lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby_grace_end: Option<Sent>,
+    /// The progress of the member's setup. Only a member in a container has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lifecycle: Option<Lifecycle>,
 }
 
 /// A server's role according to its own agent.
