@@ -7,6 +7,7 @@ use crate::os::files::lease_file::LeaseFile;
 use crate::os::files::presence;
 use crate::store;
 use mysql_ha_core::model::message::Message;
+use mysql_ha_core::model::platform::Remedy;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 /// Checks that the agent is running. Without a `snapshot` from ZooKeeper, the rule can fail but not pass.
@@ -33,7 +34,7 @@ pub(crate) fn problem(config: &Config, snapshot: Option<&ClusterSnapshot>) -> Op
     } else {
         return None;
     };
-    Some(Message::new(problem).with_hint("read journalctl -u 'mysql-ha-agent*', then start or restart the agent"))
+    Some(Message::new(problem).with_hint(store::platform(config).hint(Remedy::RestartAgent)))
 }
 
 /// Returns whether ZooKeeper has a record of this agent from the host's current boot.

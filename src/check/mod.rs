@@ -36,6 +36,7 @@ use crate::operations::local_lease;
 use crate::operations::session::{self, Tree};
 use crate::os::files::presence;
 use crate::os::mysqld::process::FindError;
+use crate::store;
 use mysql_ha_core::findings;
 use mysql_ha_core::model::facts::ServerFacts;
 use mysql_ha_core::model::records::{DurabilitySettings, Mode};
@@ -123,7 +124,11 @@ fn guard(config: &Config, report: &mut Report) {
     let path = presence::guard_path(&config.run_dir, &config.cluster, &config.name);
     match presence::holder(&path) {
         Some(pid) => report.pass("guard", format!("the guard is running (pid {pid})")),
-        None => report.found("guard", Warn, findings::guard_missing(&config.name)),
+        None => report.found(
+            "guard",
+            Warn,
+            findings::guard_missing(&config.name, store::platform(config)),
+        ),
     }
 }
 

@@ -32,6 +32,7 @@ use mysql_ha_core::fencing::guard::{Action, Answer, FenceResult, GuardInputs, Gu
 use mysql_ha_core::fencing::tracking::{GuardReport, LeaseId};
 use mysql_ha_core::hooks::events::{Call, Event};
 use mysql_ha_core::model::message::Message;
+use mysql_ha_core::model::platform::{Platform, Remedy};
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::rule::GuardRule;
 use mysql_ha_core::model::time::{Moment, in_ms};
@@ -130,6 +131,7 @@ enum Footprint {
 struct Guard {
     /// The configuration at startup, with the current `hooks`.
     config: Config,
+    platform: Platform,
     files: Files,
     fence: Fence,
     /// Records that a fence killed mysqld.
@@ -175,6 +177,7 @@ impl Guard {
 
         Self {
             config: config.clone(),
+            platform: store::platform(config),
             files: Files::new(config, &boot_id),
             fence,
             killed: ExitRecord::new(config),
@@ -634,7 +637,7 @@ impl Guard {
             AgentStatus::Missing => {
                 let warning =
                     Message::new("the agent is not running; the server will be read-only once it has no lease")
-                        .with_hint("systemctl start mysql-ha-agent");
+                        .with_hint(self.platform.hint(Remedy::StartAgent));
                 warn!(event = "agent_missing", "{warning}");
             }
         }

@@ -23,6 +23,7 @@ use crate::os::systemd::systemctl::Systemctl;
 use crate::store;
 use mysql_ha_core::eligibility::problems;
 use mysql_ha_core::model::message::Message;
+use mysql_ha_core::model::platform::Remedy;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::model::unit::Terminator;
 
@@ -167,7 +168,7 @@ impl Executor<'_> {
             "the agent has not reported a healthy server within {} s",
             TIMEOUT.as_secs()
         );
-        Err(Message::new(text).with_hint("journalctl -u 'mysql-ha-agent*'"))
+        Err(Message::new(text).with_hint(store::platform(self.config).hint(Remedy::ReadLog)))
     }
 }
 

@@ -22,6 +22,7 @@ use mysql_ha_core::eligibility::problems;
 use mysql_ha_core::model::action::{Op, Path, Purpose, Record, Write};
 use mysql_ha_core::model::facts::ServerFacts;
 use mysql_ha_core::model::message::Message;
+use mysql_ha_core::model::platform::Remedy;
 use mysql_ha_core::model::records::Topology;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::standby::sides;
@@ -111,7 +112,8 @@ async fn roll_back(config: &Config, tree: &Tree) -> SubcommandError {
     match tree.writer.commit(&write).await {
         Outcome::Done { .. } => SubcommandError::new(
             Exit::No,
-            Message::new(format!("bootstrap rolled back: {why}")).with_hint("journalctl -u mysql-ha-agent"),
+            Message::new(format!("bootstrap rolled back: {why}"))
+                .with_hint(store::platform(config).hint(Remedy::ReadLog)),
         ),
         _ => SubcommandError::new(
             Exit::Unknown,

@@ -20,6 +20,7 @@ use mysql_ha_core::eligibility::candidates;
 use mysql_ha_core::fencing::containment::IfBlocked;
 use mysql_ha_core::fencing::escalation::FenceStep;
 use mysql_ha_core::model::message::Message;
+use mysql_ha_core::model::platform::Remedy;
 use mysql_ha_core::model::records::Mode;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
@@ -68,7 +69,7 @@ pub(crate) async fn fence(config: &Config) -> Result<FenceOutput, SubcommandErro
 
     if let Err(error) = &marked {
         let risk = Message::new("a running agent may make the server writable again")
-            .with_hint("systemctl stop mysql-ha-agent");
+            .with_hint(store::platform(config).hint(Remedy::StopAgent));
         consequences = format!("FENCE MARKER NOT WRITTEN: {error}\n{risk}\n{consequences}");
     }
 

@@ -31,20 +31,23 @@ use crate::store::{self, StateDir, StoreError, cluster_mismatch};
 use mysql_ha_core::admin::membership::{self, commits_would_block};
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::message::Message;
+use mysql_ha_core::model::platform::Remedy;
 use mysql_ha_core::model::records::{Member, Topology};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 /// Timeout for one query or wait.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The hint for a failure before the member is removed, when the operator can still either leave or stay. Until then,
-/// the server has no agent and might not replicate.
-const UNFINISHED: &str = "run 'mysql-ha-agent leave' again, or stay in the cluster with \
-     'systemctl enable --now mysql-ha-guard mysql-ha-agent mysql-ha-handover'";
+/// Returns the hint for a failure before the member is removed, when the operator can still either leave or stay. Until
+/// then, the server has no agent and might not replicate.
+fn unfinished(config: &Config) -> String {
+    let enable = store::platform(config).hint(Remedy::EnableServices);
+    format!("run 'mysql-ha-agent leave' again, or stay in the cluster with {enable}")
+}
 
 /// Returns the error for a MySQL failure while the server may still be a member.
-fn mysql_error(error: impl Into<Message>) -> SubcommandError {
-    SubcommandError::new(Exit::MysqlUnreachable, error.into().with_hint(UNFINISHED))
+fn mysql_error(config: &Config, error: impl Into<Message>) -> SubcommandError {
+    SubcommandError::new(Exit::MysqlUnreachable, error.into().with_hint(unfinished(config)))
 }
 
 /// Returns the error for a MySQL failure after the member is removed. Its hint does not offer to stay: without
@@ -57,8 +60,11 @@ fn after_removal(error: impl Into<Message>) -> SubcommandError {
 }
 
 /// Returns the error for a `leave` that has given up, with the server still a member.
-fn rolled_back(why: impl Into<Message>) -> SubcommandError {
-    SubcommandError::new(Exit::No, why.into().context("leave rolled back").with_hint(UNFINISHED))
+fn rolled_back(config: &Config, why: impl Into<Message>) -> SubcommandError {
+    SubcommandError::new(
+        Exit::No,
+        why.into().context("leave rolled back").with_hint(unfinished(config)),
+    )
 }
 
 /// Removes the local server from the cluster, cleans up this host, and describes the result.
@@ -71,7 +77,9 @@ pub(crate) async fn leave_cluster(config: &Config, reporter: &dyn Reporter) -> R
     let _lock = lock_state_dir(config)?;
     let mut tree = session::open(config).await?;
     let mut conn = LazyConnection::new(own_target(config));
-    let server_uuid = leave::server_uuid(&mut conn).await.map_err(mysql_error)?;
+    let server_uuid = leave::server_uuid(&mut conn)
+        .await
+        .map_err(|error| mysql_error(config, error))?;
 
     let snapshot = tree.now();
     check_membership_is_known(config, &snapshot, &mut conn).await?;
@@ -83,10 +91,12 @@ pub(crate) async fn leave_cluster(config: &Config, reporter: &dyn Reporter) -> R
         // A non-member must not acknowledge, but an interrupted `leave` may have left semi-sync on. Before adoption,
         // semi-sync is not ours to change.
         if topology.is_some() {
-            let before = leave::stop_acknowledging(&mut conn).await.map_err(mysql_error)?;
+            let before = leave::stop_acknowledging(&mut conn)
+                .await
+                .map_err(|error| mysql_error(config, error))?;
             leave::restore_receiving(&mut conn, before, false)
                 .await
-                .map_err(mysql_error)?;
+                .map_err(|error| mysql_error(config, error))?;
         }
         "this server is not a cluster member".to_owned()
     };
@@ -118,7 +128,7 @@ fn lock_state_dir(config: &Config) -> Result<StateDir, SubcommandError> {
                 "state_dir {} is in use by another process{holder}",
                 config.state_dir.display()
             );
-            let hint = "systemctl disable --now mysql-ha-handover mysql-ha-agent mysql-ha-guard";
+            let hint = store::platform(config).hint(Remedy::DisableServices);
             Err(refused(Message::new(why).with_hint(hint)))
         }
         Err(error) => Err(SubcommandError::new(Exit::Usage, error)),
@@ -147,7 +157,7 @@ async fn check_membership_is_known(
     // The last member drops the heartbeat table before it deletes the topology.
     let has_heartbeats = leave::has_heartbeats(conn, &config.heartbeat.schema)
         .await
-        .map_err(mysql_error)?;
+        .map_err(|error| mysql_error(config, error))?;
     if !has_heartbeats {
         return Ok(());
     }
@@ -243,10 +253,12 @@ async fn leave_as_member(
 async fn delete_cluster(config: &Config, tree: &Tree, conn: &mut LazyConnection) -> Result<(), SubcommandError> {
     leave::clean_up_primary(conn, &config.heartbeat.schema)
         .await
-        .map_err(mysql_error)?;
+        .map_err(|error| mysql_error(config, error))?;
 
     tree.writer.remove_tree().await.map_err(|why| {
-        let message = why.context("cannot delete the cluster's znodes").with_hint(UNFINISHED);
+        let message = why
+            .context("cannot delete the cluster's znodes")
+            .with_hint(unfinished(config));
         SubcommandError::new(Exit::No, message)
     })
 }
@@ -265,7 +277,9 @@ async fn leave_as_replica(
     let snapshot = tree.now();
     let primary = membership::may_leave(&config.name, &snapshot).map_err(refused)?;
 
-    let before = leave::stop_acknowledging(conn).await.map_err(mysql_error)?;
+    let before = leave::stop_acknowledging(conn)
+        .await
+        .map_err(|error| mysql_error(config, error))?;
     let removal = remove_when_safe(config, tree, primary).await;
 
     // Always resume replication, but restore semi-sync only if the server is known to remain in the sync set. The
@@ -273,7 +287,7 @@ async fn leave_as_replica(
     let still_in_sync_set = removal.is_err() && reread(tree).await && is_in_sync_set(&tree.now(), &config.name);
     leave::restore_receiving(conn, before, still_in_sync_set)
         .await
-        .map_err(mysql_error)?;
+        .map_err(|error| mysql_error(config, error))?;
 
     // A marker transaction releases the commits that blocked while this replica did not acknowledge.
     if still_in_sync_set
@@ -289,37 +303,45 @@ async fn leave_as_replica(
 
 /// Waits until others have everything that only this server acknowledged, then removes it from `topology`.
 async fn remove_when_safe(config: &Config, tree: &mut Tree, primary: &Member) -> Result<(), SubcommandError> {
-    let target = own_target(config).at(&primary.address).map_err(mysql_error)?;
+    let target = own_target(config)
+        .at(&primary.address)
+        .map_err(|error| mysql_error(config, error))?;
     let mut primary_conn = LazyConnection::new(target);
-    let server_uuid = leave::server_uuid(&mut primary_conn).await.map_err(mysql_error)?;
+    let server_uuid = leave::server_uuid(&mut primary_conn)
+        .await
+        .map_err(|error| mysql_error(config, error))?;
     if server_uuid != primary.server_uuid {
-        return Err(rolled_back(format!(
-            "the server at {} does not have the primary's server_uuid",
-            primary.address
-        )));
+        return Err(rolled_back(
+            config,
+            format!(
+                "the server at {} does not have the primary's server_uuid",
+                primary.address
+            ),
+        ));
     }
 
     let limit = config.heartbeat.interval * 4 + Duration::from_secs(10);
     let acknowledged = leave::await_acknowledged_gtids(&mut primary_conn, &config.heartbeat.schema, limit)
         .await
-        .map_err(mysql_error)?;
+        .map_err(|error| mysql_error(config, error))?;
     let Some(floor) = acknowledged else {
         let why = Message::new("the remaining replicas did not acknowledge commits in time")
             .with_hint("run 'mysql-ha-agent check' on the other replicas");
-        return Err(rolled_back(why));
+        return Err(rolled_back(config, why));
     };
 
-    remove_from_topology(tree, &config.name, primary, &floor).await
+    remove_from_topology(config, tree, primary, &floor).await
 }
 
-/// Removes the member `name`, provided that `primary` still has its role. The remaining members have acknowledged
+/// Removes the local member, provided that `primary` still has its role. The remaining members have acknowledged
 /// the transactions in `floor`.
 async fn remove_from_topology(
+    config: &Config,
     tree: &mut Tree,
-    name: &str,
     primary: &Member,
     floor: &GtidSet,
 ) -> Result<(), SubcommandError> {
+    let name = config.name.as_str();
     for _ in 0..WRITE_ATTEMPTS {
         let snapshot = tree.now();
         let Some(topology) = snapshot.topology.present() else {
@@ -329,7 +351,7 @@ async fn remove_from_topology(
         let master = snapshot.master.record();
         let is_same_primary = master.is_some_and(|master| master.server_uuid == primary.server_uuid);
         if !is_same_primary || topology.record.primary.is_none() {
-            return Err(rolled_back("the primary changed"));
+            return Err(rolled_back(config, "the primary changed"));
         }
 
         let write = membership::leave(topology, &snapshot, name, floor);
@@ -348,6 +370,7 @@ async fn remove_from_topology(
     }
 
     Err(rolled_back(
+        config,
         "the topology kept changing, or ZooKeeper did not accept the write",
     ))
 }

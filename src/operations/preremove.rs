@@ -7,6 +7,7 @@ use crate::os::runtime::exit::{SubcommandError, refused};
 use crate::store;
 use mysql_ha_core::model::duration::lasting;
 use mysql_ha_core::model::message::Message;
+use mysql_ha_core::model::platform::Remedy;
 
 /// Refuses if the local server is the primary. Otherwise describes what the removal leaves behind.
 pub(crate) fn preremove(config: &Config) -> Result<String, SubcommandError> {
@@ -28,12 +29,10 @@ pub(crate) fn preremove(config: &Config) -> Result<String, SubcommandError> {
     }
 
     let name = &config.name;
+    let leave = store::platform(config).hint(Remedy::DisableServicesAndLeave);
     let warning = Message::new(format!(
         "{name} is still a cluster member, and mysqld will keep starting read-only"
     ))
-    .with_hint(
-        "before removing the package, run 'systemctl disable --now mysql-ha-agent mysql-ha-guard' and \
-             'mysql-ha-agent leave'",
-    );
+    .with_hint(format!("before removing the package, {leave}"));
     Ok(format!("{warning}\n"))
 }

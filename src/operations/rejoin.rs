@@ -19,6 +19,7 @@ use mysql_ha_core::context::Context;
 use mysql_ha_core::findings;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::node_config::NodeConfig;
+use mysql_ha_core::model::platform::Remedy;
 use mysql_ha_core::model::records::{AgentRecord, Mode, RejoinProgress, RejoinRecord, ServerRecord, Topology};
 use mysql_ha_core::model::rejoin::RejoinRequest;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
@@ -276,8 +277,10 @@ pub(crate) async fn wait_for_rejoin(
         } else if Instant::now() > report_deadline {
             let why = "outcome unknown: the agent is not reporting progress\n\
                 the request is saved in state_dir (rejoin.json) and resumes when the agent is back";
-            let hint = "check 'mysql-ha-agent status' and 'journalctl -u mysql-ha-agent'";
-            break Err(SubcommandError::new(Exit::Unknown, Message::new(why).with_hint(hint)));
+            let message = Message::new(why)
+                .with_hint("check 'mysql-ha-agent status'")
+                .with_hint(store::platform(config).hint(Remedy::ReadLog));
+            break Err(SubcommandError::new(Exit::Unknown, message));
         }
 
         tree.changed().await;

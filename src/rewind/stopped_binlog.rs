@@ -101,8 +101,8 @@ fn read_last_seen(state_dir: &Path) -> Result<LastSeen, NoRewind> {
     }
 
     let problem = format!("the agent has not recorded this server in {}", state_dir.display());
-    let why = Message::new(problem)
-        .with_hint("run the agent while mysqld is up; if this persists, check 'journalctl -u mysql-ha-agent'");
+    let why =
+        Message::new(problem).with_hint("run the agent while mysqld is up; if this persists, read the agent's log");
 
     let is_unmanaged = matches!(store::member(state_dir).try_read(), Ok(None));
     if is_unmanaged {

@@ -13,6 +13,7 @@ use super::import;
 use crate::config::Config;
 use mysql_ha_core::model::filtered::FilteredData;
 use mysql_ha_core::model::lifecycle::Lifecycle;
+use mysql_ha_core::model::platform::Platform;
 use mysql_ha_core::model::rejoin::{CloneRecord, RejoinRequest};
 use mysql_ha_core::recovery::rewind::{LastSeen, StartedOn};
 
@@ -137,6 +138,15 @@ pub fn topology_cache<T: Serialize + DeserializeOwned>(state_dir: &Path) -> Stat
 pub fn lifecycle(config: &Config) -> StateFile<Lifecycle> {
     // Without the extension, it would share its temporary file with `killed`.
     StateFile::json(RawFile::in_run_dir(config, "lifecycle.json").creating_directory())
+}
+
+/// Returns what runs the local member. Only a container has the file [`lifecycle`].
+pub fn platform(config: &Config) -> Platform {
+    if lifecycle(config).path().exists() {
+        Platform::Container
+    } else {
+        Platform::Host
+    }
 }
 
 /// See [`super::ExitRecord`].

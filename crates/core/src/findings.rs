@@ -7,6 +7,7 @@
 use super::message::describe_errant;
 use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
+use crate::model::platform::{Platform, Remedy};
 use crate::model::records::{
     AgentRecord, Durability, DurabilityMode, DurabilitySettings, IoStall, Restore, RestorePhase, Rotation,
     ServerRecord, Stage, Topology,
@@ -62,7 +63,7 @@ pub fn agent<'a>(snapshot: &'a ClusterSnapshot, name: &str) -> Result<&'a AgentR
         return Err(why.clone().context("cannot read the agent's record").with_hint(hint));
     }
 
-    let hint = format!("run 'systemctl start mysql-ha-agent' on {name}");
+    let hint = Platform::of_member(snapshot, name).hint(Remedy::StartAgentOn(name));
     Err(Message::new("the agent is not running or cannot reach ZooKeeper").with_hint(hint))
 }
 
@@ -138,9 +139,9 @@ pub(crate) fn io_stall(stall: IoStall) -> Message {
 }
 
 /// Describes a missing guard on `host`.
-pub fn guard_missing(host: &str) -> Message {
+pub fn guard_missing(host: &str, platform: Platform) -> Message {
     Message::new("the guard is not running, so the server would not be fenced if its agent failed")
-        .with_hint(format!("run 'systemctl enable --now mysql-ha-guard' on {host}"))
+        .with_hint(platform.hint(Remedy::StartGuardOn(host)))
 }
 
 /// Describes a `lossless` server that lacks a semi-sync plugin.

@@ -24,6 +24,7 @@ use mysql_ha_core::fencing::containment;
 use mysql_ha_core::findings;
 use mysql_ha_core::lease::{Renewal, Schedule, Trigger, Wanted, writable_until};
 use mysql_ha_core::model::message::Message;
+use mysql_ha_core::model::platform::Platform;
 use mysql_ha_core::model::records::AgentRecord;
 use mysql_ha_core::model::snapshot::{ClusterSnapshot, Session};
 use mysql_ha_core::model::time::{Moment, in_ms};
@@ -320,7 +321,8 @@ pub async fn watch_guard(path: PathBuf, guard: watch::Sender<Option<bool>>, serv
         was_running = is_running;
         if !is_first_miss && logged != Some(is_running) {
             logged = Some(is_running);
-            log_guard_state(is_running);
+            let platform = server.inspect(|server| Platform::of(server.lifecycle.as_ref()));
+            log_guard_state(is_running, platform);
         }
 
         sleep(GUARD_CHECK_INTERVAL).await;
@@ -334,11 +336,15 @@ fn running_guard_fingerprints(path: &Path) -> Option<BTreeSet<String>> {
     Some(line.split_whitespace().map(str::to_owned).collect())
 }
 
-fn log_guard_state(running: bool) {
+fn log_guard_state(running: bool, platform: Platform) {
     if running {
         info!(event = "guard_present", "the guard is running");
     } else {
-        warn!(event = "guard_missing", "{}", findings::guard_missing("this host"));
+        warn!(
+            event = "guard_missing",
+            "{}",
+            findings::guard_missing("this host", platform)
+        );
     }
 }
 

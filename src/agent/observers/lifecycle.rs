@@ -7,6 +7,7 @@ use tokio::time::sleep;
 
 use crate::agent::context::TaskContext;
 use crate::store;
+use mysql_ha_core::model::platform::Platform;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -15,7 +16,7 @@ pub(crate) async fn watch_lifecycle(ctx: TaskContext) {
     let server = &ctx.shared.server;
 
     // A container writes its first report before the agent starts.
-    if !store::lifecycle(&ctx.config).path().exists() {
+    if store::platform(&ctx.config) == Platform::Host {
         return;
     }
 

@@ -167,6 +167,10 @@ pub(crate) fn describe_exit(ctx: &Context<'_>) -> Message {
     let termination = ctx.view.server.termination.as_ref();
     let by_fence = termination.is_some_and(|termination| termination.terminator == Terminator::Fence);
     let cause = if by_fence { FENCED } else { EXITED };
+    if ctx.view.server.lifecycle.is_some() {
+        return Message::new(cause)
+            .with_hint("its container starts it again; if it stays down, read that container's log");
+    }
     if let Some(unit) = &ctx.view.config.service_unit {
         return Message::new(cause).with_hint(format!("run 'systemctl start {unit}' unless systemd restarts it"));
     }

@@ -126,6 +126,13 @@ fn monitor(ctx: &Context<'_>, state: &mut Rebuilding, last: &mut Option<Attempt>
 
 /// Reports that mysqld has exited, and whether the operator must start it.
 fn await_restart(ctx: &Context<'_>, donor: &str) -> Outcome {
+    let text = format!("cloning from {donor}: mysqld has exited, which is normal at the end of a clone");
+
+    // A container starts mysqld again.
+    if ctx.view.server.lifecycle.is_some() {
+        return clone::waiting(Message::new(text));
+    }
+
     // The agent starts a member's unit, and `init` starts the unit of a new server.
     let has_unit = ctx.view.config.service_unit.is_some();
     let when = if has_unit {
@@ -134,7 +141,6 @@ fn await_restart(ctx: &Context<'_>, donor: &str) -> Outcome {
         "; the agent will not start it"
     };
 
-    let text = format!("cloning from {donor}: mysqld has exited, which is normal at the end of a clone");
     let hint = format!("start mysqld on {}{when}", ctx.me());
     clone::waiting(Message::new(text).with_hint(hint))
 }

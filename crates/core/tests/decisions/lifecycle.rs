@@ -1,7 +1,8 @@
 //! Tests what the agent and `status` say about members in containers.
 
 use fixtures::reports;
-use fixtures::world::{NOW, T, World, replica, unadopted};
+use fixtures::world::{NOW, T, World, primary, replica, unadopted, write};
+use mysql_ha_core::model::action::{Op, Record};
 use mysql_ha_core::model::lifecycle::{Lifecycle, LifecycleStage as Stage};
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::MemberState;
@@ -147,5 +148,40 @@ fn a_pending_password_and_an_unknown_stage_are_warnings() {
         assert_eq!(after.problems, before.problems);
         assert_eq!(after.warnings.len(), before.warnings.len() + 1);
         assert!(after.warnings.contains(&finding("db3")));
+    }
+}
+
+#[test]
+fn the_primary_records_which_members_are_containers() {
+    let mut world = primary();
+    report(&mut world, "db1", Stage::Running);
+    report(&mut world, "db3", Stage::Running);
+
+    let decision = world.step();
+    let recorded = write(&decision).ops.iter().find_map(|op| match op {
+        Op::Set(_, Record::Topology(topology), _) => Some(MEMBERS.map(|name| topology.members[name].container)),
+        _ => None,
+    });
+    assert_eq!(recorded, Some([true, false, true]));
+}
+
+#[test]
+fn only_hints_about_hosts_name_systemctl() {
+    let faults: [fn(&mut World); 3] = [
+        |world| record(world, "db3").guard = Some(false),
+        |world| world.view.snapshot.agents.retain(|name, _| name != "db3"),
+        |world| world.view.snapshot.agents.clear(),
+    ];
+
+    for fault in faults {
+        assert!(mentions(&status(&replica().with(fault)), "systemctl"));
+
+        // The caller has only ZooKeeper, as in the router's container.
+        let mut world = replica();
+        report(&mut world, "db3", Stage::Running);
+        world.topology().members.get_mut("db3").unwrap().container = true;
+
+        let status = status(&world.with(fault));
+        assert!(!mentions(&status, "systemctl"), "{status:?}");
     }
 }

@@ -187,7 +187,10 @@ pub(super) fn replica_member(ctx: &Context<'_>, agent: &AgentRecord, primary_uui
     } else {
         MemberState::Na
     };
-    Some(new_member(&agent.address, &server.server_uuid, state))
+    Some(Member {
+        container: agent.lifecycle.is_some(),
+        ..new_member(&agent.address, &server.server_uuid, state)
+    })
 }
 
 /// Returns the entry of this server as the primary or standby leader, or `None` if it has not been read yet.
@@ -197,7 +200,10 @@ pub(super) fn own_member(ctx: &Context<'_>) -> Option<Member> {
     } else {
         MemberState::ReadWrite
     };
-    Some(new_member(&ctx.view.config.address, &ctx.facts()?.server_uuid, state))
+    Some(Member {
+        container: ctx.view.server.lifecycle.is_some(),
+        ..new_member(&ctx.view.config.address, &ctx.facts()?.server_uuid, state)
+    })
 }
 
 /// Returns the entry of a member that is neither non-sync nor draining.
@@ -208,5 +214,6 @@ pub(crate) fn new_member(address: &str, server_uuid: &str, state: MemberState) -
         state,
         non_sync: false,
         draining: false,
+        container: false,
     }
 }

@@ -9,6 +9,7 @@ use crate::eligibility::problems::{self, why_stale};
 use crate::eligibility::{non_sync, policy};
 use crate::findings;
 use crate::model::message::Message;
+use crate::model::platform::{Platform, Remedy};
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, MemberState, Mode, Topology};
 use crate::model::snapshot::{ClusterSnapshot, Node};
@@ -58,7 +59,7 @@ fn worst_problem(snapshot: &ClusterSnapshot) -> Option<Message> {
         // `topology.primary` is stale: without an agent, the server is fenced when its lease expires.
         Ok(_) if reports_no_agents(snapshot) => Some(
             Message::new("no agent is running or reaches ZooKeeper; the primary may be fenced")
-                .with_hint("run 'systemctl start mysql-ha-agent' on each host"),
+                .with_hint(Platform::of_cluster(snapshot).hint(Remedy::StartAllAgents)),
         ),
         Ok(topology) => topology_problem(topology),
     }

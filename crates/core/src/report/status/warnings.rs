@@ -11,6 +11,7 @@ use crate::eligibility::{candidates, non_sync, rehearsals};
 use crate::findings;
 use crate::flow_control;
 use crate::model::message::Message;
+use crate::model::platform::Platform;
 use crate::model::reason::Reason;
 use crate::model::records::IneligibleKind;
 use crate::model::snapshot::ClusterSnapshot;
@@ -135,7 +136,7 @@ fn missing_guard(member: &MemberStatus) -> Option<Message> {
     if is_guard_running {
         return None;
     }
-    Some(findings::guard_missing(&member.name).context(&member.name))
+    Some(findings::guard_missing(&member.name, Platform::of(member.lifecycle())).context(&member.name))
 }
 
 /// Warns about a fault in a member's certificate that does not keep other members from connecting.

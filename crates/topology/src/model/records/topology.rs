@@ -226,6 +226,9 @@ pub struct Member {
     /// It is `NA` only because of maintenance, so running statements may finish.
     #[serde(default, skip_serializing_if = "is_false")]
     pub draining: bool,
+    /// It runs in a container. Hints need to know this while its agent is absent.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub container: bool,
 }
 
 /// What a client may do with a member.
