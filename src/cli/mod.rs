@@ -57,7 +57,9 @@ fn start(cli: &Cli) -> ExitCode {
     // These subcommands need no configuration.
     match &cli.subcommand {
         CliCommand::Documents { folder } => return print_result(out, documents::documents(folder)),
-        CliCommand::NodeZone { node } => return print_result(out, crate::init::node_zone(node)),
+        CliCommand::NodeZone { node } => {
+            return block_on(cli, async { Ok(print_result(out, crate::init::node_zone(node).await)) });
+        }
         CliCommand::Init(args) => return block_on(cli, init_command(cli, args, out)),
         _ => {}
     }
