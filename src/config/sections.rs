@@ -279,7 +279,7 @@ pub enum Endpoint {
 pub struct Replication {
     #[serde(deserialize_with = "rule::user")]
     pub user: String,
-    /// Its password, of at most 32 characters.
+    /// Its password, of at most 32 bytes.
     #[serde(skip_deserializing)]
     pub password: Secret,
     /// Whether replicas connect with TLS. `None` keeps each channel's own setting.

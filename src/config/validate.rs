@@ -7,6 +7,7 @@ use super::reader::Reader;
 use super::rule;
 use super::secret::{Form, Secret};
 use super::sections::{Auth, Config, Mysql, Route};
+use mysql_ha_core::model::password;
 use mysql_ha_core::model::records::DurabilityMode;
 use mysql_ha_core::model::time::milliseconds;
 
@@ -30,9 +31,6 @@ pub(super) const REQUIRED: [(&str, &str); 6] = [
 ];
 
 const DEFAULT_MYSQL_PORT: u16 = 3306;
-
-/// MySQL's limit for the password in `CHANGE REPLICATION SOURCE TO`.
-const MAX_REPLICATION_PASSWORD_CHARS: usize = 32;
 
 /// The default session timeout where the failsafe covers a ZooKeeper pause (`docs/guides/tuning.md#session-timeout`).
 const SHORT_SESSION_TIMEOUT: Duration = Duration::from_secs(4);
@@ -177,14 +175,10 @@ fn resolve_mysql_passwords(mysql: &mut Mysql, file: &mut Reader<'_>) {
     mysql.replication.password = required_secret(file, "mysql.replication.password");
 
     if let Some(key) = mysql.replication.password.key("mysql.replication.password")
-        && mysql.replication.password.reveal().chars().count() > MAX_REPLICATION_PASSWORD_CHARS
+        && let Err(problem) = password::check_replication(mysql.replication.password.reveal())
     {
-        let what = format!("the password is longer than {MAX_REPLICATION_PASSWORD_CHARS} characters");
-        file.error(
-            &key,
-            what,
-            "use a shorter password; this is MySQL's limit for replication",
-        );
+        let what = format!("the password {problem}");
+        file.error(&key, what, "use another password");
     }
 }
 

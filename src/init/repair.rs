@@ -393,8 +393,11 @@ impl Repairer<'_> {
     pub(crate) fn mask(&self, message: Message) -> Message {
         let mysql = &self.config.mysql;
         let hide = |text: &str| {
-            text.replace(mysql.password.reveal(), "***")
-                .replace(mysql.replication.password.reveal(), "***")
+            let mut text = text.to_owned();
+            for password in [mysql.password.reveal(), mysql.replication.password.reveal()] {
+                text = text.replace(&literal(password), "'***'").replace(password, "***");
+            }
+            text
         };
 
         let mut masked = Message::new(hide(message.text()));

@@ -9,6 +9,7 @@ use crate::init::observe;
 use crate::init::settings::{self, CA_CERTIFICATE, CA_KEY, Settings};
 use crate::local_server::fingerprint;
 use mysql_ha_core::model::message::Message;
+use mysql_ha_core::model::password::{self, PasswordError};
 
 // The keys of the secrets that a rotation changes.
 pub(super) const AGENT: &str = "mysql.password";
@@ -94,9 +95,9 @@ impl Pending {
 
     /// Reads the files of `--to`. The id follows from the passwords, so hosts agree on it if they have the same.
     pub(super) fn from_files(directory: &Path, config: &Config) -> Result<Self, Message> {
-        let zookeeper = read_password(directory, "zookeeper")?;
-        let agent = read_password(directory, "agent")?;
-        let replication = read_password(directory, "replication")?;
+        let zookeeper = read_password(directory, "zookeeper", password::check)?;
+        let agent = read_password(directory, "agent", password::check_agent)?;
+        let replication = read_password(directory, "replication", password::check_replication)?;
         let id = fingerprint::keyed(config, &zookeeper, &agent, &replication);
 
         let mut settings = Settings::default();
@@ -203,15 +204,17 @@ impl Pending {
     }
 }
 
-/// Returns the first line of the file `NAME-password` in `directory`. Fails if that line is empty.
-fn read_password(directory: &Path, name: &str) -> Result<String, Message> {
+/// Returns the password in the file `NAME-password` in `directory`, if it passes `check`.
+fn read_password(
+    directory: &Path,
+    name: &str,
+    check: fn(&str) -> Result<(), PasswordError>,
+) -> Result<String, Message> {
     let file = directory.join(format!("{name}-password"));
     let text = std::fs::read_to_string(&file).map_err(|error| format!("{}: {error}", file.display()))?;
 
-    let password = text.lines().next().unwrap_or_default();
-    if password.is_empty() {
-        return Err(Message::new(format!("{} is empty", file.display())));
-    }
+    let password = password::in_file(&text);
+    check(password).map_err(|problem| Message::new(format!("{} {problem}", file.display())))?;
     Ok(password.to_owned())
 }
 
@@ -262,4 +265,32 @@ fn current_authority(file: &Path) -> Result<Identity, Message> {
         Message::new("this host does not have the CA's key")
             .with_hint("start on the host that has agent.secrets, or add 'ca' to --only")
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_password_survives_its_file_and_the_secrets_file() {
+        let directory = tempfile::tempdir().unwrap();
+        for wanted in [
+            " '\"\\#$: é\t ",
+            "\n a\n#b",
+            "a\r\nb",
+            "a\u{85}b",
+            "null",
+            "007",
+            "1e3",
+            "*a",
+            "{a}",
+        ] {
+            std::fs::write(directory.path().join("agent-password"), format!("{wanted}\n\r\n")).unwrap();
+            let read = read_password(directory.path(), "agent", password::check_agent).unwrap();
+
+            let mut settings = Settings::default();
+            settings.set(AGENT, read);
+            assert_eq!(Settings::parse(&settings.yaml()).unwrap().text(AGENT), Some(wanted));
+        }
+    }
 }

@@ -6,6 +6,7 @@ use tokio::time::{Instant, sleep};
 
 use mysql_ha_core::model::facts::{Channel, IoThread};
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::password;
 
 use super::change_source::{Account, POLL, Route, ensure_source, replication_login};
 use super::control::Control;
@@ -16,9 +17,6 @@ use crate::mysql::replication::semisync;
 
 /// Minimum time that a fetch gives the IO thread to connect, even beyond its timeout.
 const MIN_CONNECT_TIME: Duration = Duration::from_secs(1);
-
-/// MySQL's limit on the length of a replication password.
-const MAX_PASSWORD_LENGTH: usize = 32;
 
 /// Executes `MysqlAction::Fetch`: replicates from the server at `from` until `set` is received, and then stops the IO
 /// thread. Returns `NotYet` if the transfer is still running after `limit`.
@@ -92,7 +90,7 @@ async fn account_for_fetching(control: &Control, from: &str, limit: Duration) ->
     let Some(login) = replication_login(control, from)? else {
         return Ok(replication_account);
     };
-    if agent.password().len() > MAX_PASSWORD_LENGTH {
+    if password::check_replication(&agent.password()).is_err() {
         return Ok(replication_account);
     }
 

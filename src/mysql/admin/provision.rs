@@ -279,6 +279,8 @@ fn unescape_until(text: &str, terminator: char) -> String {
             Some('s') => value.push(' '),
             Some('t') => value.push('\t'),
             Some('n') => value.push('\n'),
+            Some('r') => value.push('\r'),
+            Some('b') => value.push('\u{8}'),
             Some(escaped @ ('\\' | '"' | '\'')) => value.push(escaped),
             Some(unknown) => value.extend(['\\', unknown]),
             None => value.push('\\'),
@@ -291,6 +293,15 @@ fn unescape_until(text: &str, terminator: char) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::mysql::connection::{Location, Target};
+
+    #[test]
+    fn any_password_survives_an_option_file() {
+        for password in [" '\"#$;=é\t ", "a\r\n[mysqld]\nb", r"\n\s\b\", "\""] {
+            let target = Target::new(Location::Socket("/run/s".into()), "root", password);
+            assert_eq!(client_options(&target.option_file())["password"], password);
+        }
+    }
 
     #[test]
     fn accounts_are_those_of_grants_sql() {

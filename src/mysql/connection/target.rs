@@ -403,7 +403,11 @@ pub(in crate::mysql) fn ssl_options(material: &Material) -> SslOpts {
 
 /// Formats a line of an option file. Quoting follows "Using Option Files" in the MySQL manual.
 fn option_line(key: &str, value: &str) -> String {
-    let escaped = value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
+    let escaped = value
+        .replace('\\', r"\\")
+        .replace('"', "\\\"")
+        .replace('\n', r"\n")
+        .replace('\r', r"\r");
     format!("{key}=\"{escaped}\"\n")
 }
 

@@ -10,6 +10,7 @@ pub mod fence;
 pub mod filtered;
 pub mod high_water_mark;
 pub mod node_config;
+pub mod password;
 pub mod platform;
 pub mod rejoin;
 pub mod remote;
