@@ -26,8 +26,8 @@ auth:
   replicationPassword: ""
 
 # A Secret to use instead. It needs root-password, agent-password, replication-password and zookeeper-password, and with
-# auth.username also app-password. The members apply a change of the first four by themselves. No password may
-# have quotes or backslashes, and that for replication has at most 32 bytes.
+# auth.username also app-password. The members apply a change of the first four by themselves. The password for
+# replication has at most 32 bytes. docs/reference/containers.md has the other limits.
 existingSecret: ""
 
 # The files *.sql, *.sql.gz and *.sh run once, in the order of their names, on the first primary of a new cluster.

@@ -37,7 +37,9 @@ spec:
                       ! is_replica $host || break
                   done
                   echo "dumping $host"
-                  mysqldump --defaults-file=<(printf '[client]\nuser=root\npassword="%s"\n' "$(< /secrets/root-password)") \
+                  password=$(< /secrets/root-password)
+                  while [[ $password = *[$'\r\n'] ]]; do password=${password%?}; done
+                  MYSQL_PWD=$password mysqldump --no-defaults --user=root \
                       --host=$host {{ if .Values.tls.enabled }}--ssl-mode=VERIFY_CA --ssl-ca=/secrets/ca.crt {{ end }}\
                       --all-databases --routines --events --single-transaction --set-gtid-purged=ON | gzip > ".$HOSTNAME.partial"
                   sync ".$HOSTNAME.partial"

@@ -15,6 +15,10 @@
 {{- if and .Values.auth.password (not .Values.auth.username) }}
 {{- fail "auth.password needs auth.username; root's is auth.rootPassword" }}
 {{- end }}
+{{- $replication := .Values.auth.replicationPassword | default "" }}
+{{- if or (gt (len $replication) 32) (regexMatch "[\\n\\x{10000}-\\x{10FFFF}]" $replication) }}
+{{- fail "auth.replicationPassword: MySQL allows at most 32 bytes, no line break and no 4-byte character" }}
+{{- end }}
 {{- if or (regexMatch "^(root|agent|repl_.*|mysql_ha.*)$" .Values.auth.username) (regexMatch "^(mysql|mysql_ha|sys|information_schema|performance_schema)$" .Values.auth.database) }}
 {{- fail "auth.username and auth.database must not be names that MySQL or the agent uses" }}
 {{- end }}
