@@ -226,8 +226,17 @@ fn going_back_spares_a_primary_that_cannot_step_down() {
         let db1 = cluster.host("db1");
 
         write(cluster, "CREATE TABLE app.audit (id INT PRIMARY KEY)").await;
+        write(cluster, "CREATE USER root@'192.0.2.1' IDENTIFIED BY 'old'").await;
         shell(db1, &format!("touch login; {DUMP} > whole"));
+        write(cluster, "ALTER USER root@'192.0.2.1' IDENTIFIED BY 'new'").await;
         restore(cluster, "--from @whole --backup-only").await.expect_code(0);
+
+        // Going back must not revive an old password of the administrator.
+        let hash = "SELECT HEX(authentication_string) FROM mysql.user WHERE Host = '192.0.2.1'";
+        assert_eq!(
+            cluster.host("db3").value::<String>(hash).await,
+            db1.value::<String>(hash).await
+        );
 
         let mut holder = db1.hold("LOCK TABLES app.audit WRITE").await;
         let stderr = restore(cluster, "--discard-later-writes").await.expect_code(1).stderr;

@@ -43,6 +43,9 @@ pub(crate) struct Original {
     /// Each global variable, with its value in SQL.
     variables: BTreeMap<String, String>,
     pub login: AdminLogin,
+    /// See [`Server::other_passwords`].
+    #[serde(default)]
+    other_passwords: Vec<String>,
 }
 
 pub(crate) struct Server {
@@ -105,6 +108,7 @@ impl Server {
             return Ok(Original {
                 login: login.unwrap_or(saved.login),
                 variables: saved.variables,
+                other_passwords: saved.other_passwords,
             });
         }
 
@@ -118,7 +122,33 @@ impl Server {
         Ok(Original {
             variables,
             login: login?,
+            other_passwords: self.other_passwords().await?,
         })
+    }
+
+    /// Returns statements that store the present passwords of the administrator's accounts for other hosts, such as
+    /// `root@'%'`. They create no account, because the replay would stop at its `CREATE USER`.
+    ///
+    /// Omits an account with two passwords. A replayed `RETAIN CURRENT PASSWORD` would keep the wrong one.
+    async fn other_passwords(&mut self) -> Result<Vec<String>, MysqlError> {
+        let user = literal(self.admin().user());
+        let sql = format!(
+            "SELECT Host, plugin, HEX(authentication_string) AS hash FROM mysql.user \
+             WHERE User = {user} AND CONCAT(User, '@', Host) <> CURRENT_USER() \
+             AND User_attributes->'$.additional_password' IS NULL"
+        );
+
+        let mut statements = Vec::new();
+        for account in self.conn.rows(&sql, STATEMENT_TIMEOUT).await? {
+            let host = literal(&account.text_or_empty("Host"));
+            let plugin = literal(&account.text_or_empty("plugin"));
+            let hash = account.text_or_empty("hash");
+            statements.push(format!(
+                "UPDATE mysql.user SET plugin = {plugin}, authentication_string = X'{hash}' \
+                 WHERE User = {user} AND Host = {host}"
+            ));
+        }
+        Ok(statements)
     }
 
     /// Saves the options of this member's own channel, from which the agent later creates it again.
@@ -271,13 +301,13 @@ impl Server {
         self.run("FLUSH LOCAL ENGINE LOGS").await
     }
 
-    /// Puts the grant tables into effect, with the administrator's present password.
+    /// Puts the grant tables into effect, with the administrator's present passwords.
     pub(crate) async fn keep_login(&mut self, original: &Original) -> Result<(), MysqlError> {
         self.allow_changes().await?;
 
         let statements = original.login.reload_accounts(self.session().await?).await?;
-        for sql in statements {
-            self.run(&sql).await?;
+        for sql in original.other_passwords.iter().chain(&statements) {
+            self.run(sql).await?;
         }
         Ok(())
     }
