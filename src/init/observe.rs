@@ -27,12 +27,16 @@ use crate::store;
 use mysql_ha_core::eligibility::filters::{heartbeat_not_applied, heartbeat_not_logged};
 use mysql_ha_core::findings;
 use mysql_ha_core::model::message::Message;
+use mysql_ha_core::model::password;
 use mysql_ha_core::model::records::AgentRecord;
 use mysql_ha_core::model::rejoin::Recipient;
 use mysql_ha_core::recovery::gate::{self, Cleared, Donor};
 
 /// `lock_wait_timeout` in seconds. `super_read_only` waits for the applier's transactions.
 pub(super) const LOCK_WAIT: u64 = 10;
+
+/// Where a container keeps the password that root has now.
+const CONTAINER_ROOT_PASSWORD: &str = "/var/lib/mysql-ha-agent/config/root.password";
 
 /// The permission bit that lets all users read a file.
 const WORLD_READABLE: u32 = 0o004;
@@ -107,12 +111,27 @@ fn read_stdin() -> Result<String, Message> {
     std::io::read_to_string(std::io::stdin()).map_err(|error| Message::new(format!("cannot read /dev/stdin: {error}")))
 }
 
-/// Returns the administrator's client options, from `defaults_file` or `~/.my.cnf`.
+/// Returns the administrator's client options, from `defaults_file`, `~/.my.cnf` or a container's password file.
 pub(crate) fn login(defaults_file: Option<&Path>) -> Result<BTreeMap<String, String>, Message> {
-    let text = match defaults_file {
-        Some(path) => read_required(path)?,
-        None => read_optional(&std::env::home_dir().unwrap_or_default().join(".my.cnf"))?.unwrap_or_default(),
-    };
+    if let Some(path) = defaults_file {
+        return Ok(provision::client_options(&read_required(path)?));
+    }
+
+    let option_file = std::env::home_dir().unwrap_or_default().join(".my.cnf");
+    default_login(&option_file, Path::new(CONTAINER_ROOT_PASSWORD))
+}
+
+fn default_login(option_file: &Path, root_password: &Path) -> Result<BTreeMap<String, String>, Message> {
+    // `exists` is also false if a container's user cannot enter its home directory.
+    if !option_file.exists() && root_password.exists() {
+        let text = read_required(root_password)?;
+        return Ok(BTreeMap::from([(
+            "password".to_owned(),
+            password::in_file(&text).to_owned(),
+        )]));
+    }
+
+    let text = read_optional(option_file)?.unwrap_or_default();
     Ok(provision::client_options(&text))
 }
 
@@ -397,4 +416,24 @@ pub(super) async fn systemd(unit: String, path: &Path) -> Systemd {
 async fn property_is(unit: &str, name: &str, expected: &str) -> bool {
     let value = Systemctl::default().property(unit, name).await;
     value.is_some_and(|value| value == expected)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_container_needs_no_option_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let option_file = directory.path().join(".my.cnf");
+        let root_password = directory.path().join("root.password");
+        let options = || default_login(&option_file, &root_password).unwrap();
+        assert!(options().is_empty());
+
+        std::fs::write(&root_password, " a\"\n#b \r\n").unwrap();
+        assert_eq!(options()["password"], " a\"\n#b ");
+
+        std::fs::write(&option_file, "[client]\nuser=dba\n").unwrap();
+        assert!(!options().contains_key("password"));
+    }
 }

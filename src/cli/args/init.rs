@@ -71,7 +71,7 @@ pub struct InitArgs {
     #[arg(long, value_name = "KEY=VALUE", value_parser = assignment)]
     pub set: Vec<(String, String)>,
 
-    /// Option file with a MySQL administrator's login [default: ~/.my.cnf, or root without a password]
+    /// Option file with a MySQL administrator's login [default: ~/.my.cnf, or root with a container's password or none]
     #[arg(long, value_name = "PATH")]
     pub defaults_file: Option<PathBuf>,
 

@@ -94,7 +94,7 @@ pub struct RestoreArgs {
     #[arg(long)]
     allow_data_loss: bool,
 
-    /// Option file with a MySQL administrator's login [default: ~/.my.cnf, or root without a password]
+    /// Option file with a MySQL administrator's login [default: ~/.my.cnf, or root with a container's password or none]
     #[arg(long, value_name = "PATH")]
     defaults_file: Option<PathBuf>,
 

@@ -39,7 +39,7 @@ pub struct RotateArgs {
     #[arg(long)]
     pub dry_run: bool,
 
-    /// Option file with a MySQL administrator's login [default: ~/.my.cnf, or root without a password]
+    /// Option file with a MySQL administrator's login [default: ~/.my.cnf, or root with a container's password or none]
     #[arg(long, value_name = "PATH")]
     pub defaults_file: Option<PathBuf>,
 }
