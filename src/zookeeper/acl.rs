@@ -137,6 +137,18 @@ impl Policy {
 
         Ok(logins.iter().map(|login| identity(login, algorithm)).collect())
     }
+
+    /// Returns whether the server reads each password as we do. It may decode one with its JVM's default character set,
+    /// so the confirmed algorithm proves nothing for a second password that is not ASCII.
+    pub(super) async fn confirms_encoding(&self, live: &LiveSession, tree: &Tree) -> Result<bool, Message> {
+        let logins = self.logins.borrow().clone();
+        for login in &logins {
+            if !login.credentials().is_ascii() && find_algorithm(live, tree, login).await?.is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
 }
 
 /// Returns the ACL entries that give `permission` to each of `ids`.

@@ -70,7 +70,7 @@ impl Writer {
         let ids = self.policy.identities(live, &self.tree).await?;
 
         let are_digests = ids.first().is_some_and(|id| id.scheme() == "digest");
-        if !are_digests {
+        if !are_digests || !self.policy.confirms_encoding(live, &self.tree).await? {
             let hint = "allow this user to create nodes, use an ASCII password, \
                         and SHA1, SHA-256, SHA-512 or SHA3-256 as ZooKeeper's digestAlg";
             return Err(Message::new("ZooKeeper does not confirm the digest of zookeeper.auth").with_hint(hint));
