@@ -15,6 +15,7 @@ mod check;
 pub mod cli;
 #[doc(hidden)]
 pub mod config;
+mod container;
 #[doc(hidden)]
 pub mod guard;
 #[doc(hidden)]

@@ -2,6 +2,7 @@
 
 pub mod args;
 mod check;
+mod container;
 mod documents;
 mod init;
 mod output;
@@ -57,9 +58,7 @@ fn start(cli: &Cli) -> ExitCode {
     // These subcommands need no configuration.
     match &cli.subcommand {
         CliCommand::Documents { folder } => return print_result(out, documents::documents(folder)),
-        CliCommand::NodeZone { node } => {
-            return block_on(cli, async { Ok(print_result(out, crate::init::node_zone(node).await)) });
-        }
+        CliCommand::Container(command) => return block_on(cli, container::run(command)),
         CliCommand::Init(args) => return block_on(cli, init_command(cli, args, out)),
         _ => {}
     }
@@ -165,7 +164,7 @@ async fn run_subcommand(cli: &Cli, config: &Config, out: &Printer) -> Result<Exi
         CliCommand::Rejoin(args) => out.done(&rejoin::rejoin(config, &args.options(), out).await?),
         CliCommand::Restore(args) => restore_command(config, args, out).await?,
 
-        CliCommand::Init(_) | CliCommand::Documents { .. } | CliCommand::NodeZone { .. } => {
+        CliCommand::Init(_) | CliCommand::Documents { .. } | CliCommand::Container(_) => {
             unreachable!("these need no configuration")
         }
     };

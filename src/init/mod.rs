@@ -8,7 +8,6 @@ pub(crate) mod apply;
 pub(crate) mod authority;
 mod backup;
 mod existing;
-mod kubernetes;
 pub(crate) mod layout;
 mod local;
 pub(crate) mod observe;
@@ -26,7 +25,6 @@ use tokio::time::{Instant, sleep};
 
 use self::apply::Executor;
 use self::existing::Setup;
-pub(crate) use self::kubernetes::node_zone;
 use self::local::Local;
 use self::observe::unreachable;
 pub(crate) use self::options::Options;
@@ -73,6 +71,11 @@ impl Outcome {
             unfinished: None,
             next: plan.next.clone(),
         }
+    }
+
+    /// Returns whether the server has a channel to the primary, but is not in the topology.
+    pub(crate) fn is_joining_replica(&self) -> bool {
+        self.role == Role::Replica
     }
 
     pub(crate) fn exit(&self) -> Exit {

@@ -36,7 +36,7 @@ use mysql_ha_core::recovery::gate::{self, Cleared, Donor};
 pub(super) const LOCK_WAIT: u64 = 10;
 
 /// Where a container keeps the password that root has now.
-const CONTAINER_ROOT_PASSWORD: &str = "/var/lib/mysql-ha-agent/config/root.password";
+pub(crate) const CONTAINER_ROOT_PASSWORD: &str = "/var/lib/mysql-ha-agent/config/root.password";
 
 /// The permission bit that lets all users read a file.
 const WORLD_READABLE: u32 = 0o004;

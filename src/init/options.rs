@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 /// The options of `init`, which `docs/reference/cli.md` describes.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct Options {
     pub cluster: Option<String>,
     pub zookeeper: Vec<String>,

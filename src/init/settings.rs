@@ -205,7 +205,7 @@ impl Settings {
     }
 
     /// Validates the settings. Errors have no line numbers, since the file does not exist yet.
-    pub(super) fn config(&self) -> Result<Config, Message> {
+    pub(crate) fn config(&self) -> Result<Config, Message> {
         let describe = |error: &ConfigError| format!("{}: {}\n", error.key, error.message);
         config::parse(&self.yaml(), "", &|name| std::env::var(name).ok())
             .map_err(|errors| Message::new(errors.errors.iter().map(describe).collect::<String>()))

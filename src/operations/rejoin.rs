@@ -48,6 +48,7 @@ fn incomplete_after_clone() -> Message {
 }
 
 /// The options of `rejoin`, which `docs/reference/cli.md` describes.
+#[derive(Default)]
 pub(crate) struct Options {
     pub clone: bool,
     pub allow_data_loss: bool,

@@ -2,15 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Seek};
+use std::io::{self, BufRead, BufReader, Seek};
 use std::path::{Path, PathBuf};
-
-use flate2::bufread::MultiGzDecoder;
 
 use super::ddl::KINDS;
 use super::words::leading_identifier;
 use crate::mysql::connection::dialect::Version;
 use crate::mysql::restore::objects::Object;
+use crate::os::files::compression::decompressed;
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::message::Message;
 
@@ -145,10 +144,11 @@ impl Dump {
 
 /// Passes each decompressed line of `file` to `visit`, and returns the CRC-32 of all lines.
 fn read_lines<E: From<DumpError>>(
-    file: &File,
+    mut file: &File,
     progress: impl Fn(u64),
     mut visit: impl FnMut(&[u8]) -> Result<(), E>,
 ) -> Result<u32, E> {
+    file.rewind().map_err(DumpError::from)?;
     let decoder = decompressed(file).map_err(DumpError::from)?;
     let mut text = BufReader::with_capacity(BUFFER_BYTES, decoder);
     let mut hasher = crc32fast::Hasher::new();
@@ -171,19 +171,6 @@ fn read_lines<E: From<DumpError>>(
 
 fn percent_read(mut file: &File) -> io::Result<u64> {
     Ok(file.stream_position()? * 100 / file.metadata()?.len().max(1))
-}
-
-/// Returns a reader of the SQL text, from the start of `file`. The magic number determines the compression.
-fn decompressed(mut file: &File) -> io::Result<Box<dyn Read + '_>> {
-    file.rewind()?;
-    let mut raw = BufReader::new(file);
-
-    Ok(match raw.fill_buf()? {
-        [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(raw)),
-        // A zstd file begins with a data frame or a skippable frame.
-        [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50, 0x2a, 0x4d, 0x18, ..] => Box::new(zstd::Decoder::with_buffer(raw)?),
-        _ => Box::new(raw),
-    })
 }
 
 /// Reads a dump by the beginnings of its lines. mysqldump escapes the line breaks in rows.

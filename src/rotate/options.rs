@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 /// The options of `rotate`, which `docs/reference/cli.md` describes.
+#[derive(Default)]
 pub(crate) struct Options {
     pub only: Vec<Rotated>,
     pub tls: bool,

@@ -100,6 +100,19 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "zookeeper",
         ],
     ),
+    (
+        "container",
+        &[
+            "config",
+            "init",
+            "local_server",
+            "mysql",
+            "operations",
+            "os",
+            "rotate",
+            "store",
+        ],
+    ),
     ("verify", &["config", "os", "local_server", "mysql", "operations"]),
     (
         "cli",
@@ -107,6 +120,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "agent",
             "check",
             "config",
+            "container",
             "guard",
             "init",
             "operations",
@@ -128,7 +142,15 @@ const ONLY_IN: &[(&str, &[&str])] = &[
     ("mysql_ha_topology::zookeeper", &["zookeeper", "client"]),
     (
         "mysql_ha_topology::tls",
-        &["mysql", "local_server", "init", "rotate", "client", "router"],
+        &[
+            "mysql",
+            "local_server",
+            "init",
+            "rotate",
+            "container",
+            "client",
+            "router",
+        ],
     ),
     // `mysql` and `agent` share the client's handling of driver panics, and `mysql`, `binlog` and `restore` its SQL lexer.
     (

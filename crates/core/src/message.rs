@@ -32,7 +32,7 @@ pub(super) fn record_incident(
 }
 
 /// Formats a count with its noun: "1 transaction", "2 transactions".
-pub(super) fn plural(count: u64, noun: &str) -> String {
+pub fn plural(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 

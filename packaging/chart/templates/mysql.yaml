@@ -30,7 +30,7 @@ data:
     {{ $.Release.Name }}-{{ . }}
     {{- end }}
   {{- if .Values.metrics.enabled }}
-  # See add_exporter in packaging/container/entrypoint.
+  # See CREATE_EXPORTER in src/container/accounts.rs.
   exporter.cnf: |
     [client]
     user = mysql_ha_exporter
@@ -175,7 +175,7 @@ spec:
         - {name: settings, configMap: {name: {{ .Release.Name }}}}
         # The lease file must not outlast a reboot.
         - {name: run, emptyDir: {medium: Memory}}
-        # It has a password.
+        # Hides the initial files of a custom image, which would run on every member.
         - {name: initdb, emptyDir: {medium: Memory}}
         - {name: kit, emptyDir: {}}
         - {name: config, emptyDir: {}}

@@ -3,6 +3,7 @@
 //! This module only declares arguments. Help goes to stdout, and usage errors exit with code 2
 //! ([`crate::os::runtime::exit::Exit::Usage`]).
 
+mod container;
 mod help;
 mod init;
 mod maintenance;
@@ -23,6 +24,7 @@ use clap::{Parser, Subcommand};
 use crate::config::{self, Program};
 use values::{nonzero_duration, one_line};
 
+pub use container::{ContainerCommand, MysqldArgs};
 pub use init::InitArgs;
 pub use maintenance::{MaintenanceArgs, MaintenanceCommand, MemberArgs};
 pub use promote::PromoteArgs;
@@ -209,12 +211,9 @@ pub enum CliCommand {
     #[command(subcommand)]
     Config(ConfigCommand),
 
-    /// Print the zone of a Kubernetes node, for the containers' entry point
-    #[command(hide = true)]
-    NodeZone {
-        /// The node's name
-        node: String,
-    },
+    /// Run a member in a container; the image's entry point calls this
+    #[command(hide = true, subcommand)]
+    Container(ContainerCommand),
 
     /// Generate man pages and shell completions for packaging
     #[command(hide = true)]

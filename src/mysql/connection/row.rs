@@ -50,7 +50,7 @@ impl Row {
     }
 
     /// Returns the column as a GTID set. `at` names the server in an error.
-    pub(in crate::mysql) fn gtids(&self, column: &str, at: &str) -> Result<GtidSet, MysqlError> {
+    pub(crate) fn gtids(&self, column: &str, at: &str) -> Result<GtidSet, MysqlError> {
         gtid_set(&self.text_or_empty(column), at)
     }
 

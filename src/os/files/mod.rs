@@ -2,6 +2,7 @@
 
 pub(crate) mod background_io;
 mod checksum;
+pub(crate) mod compression;
 pub(crate) mod directory;
 pub(crate) mod errors;
 pub mod lease_file;

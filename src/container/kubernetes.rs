@@ -31,7 +31,7 @@ type RequestError = Box<dyn Error + Send + Sync>;
 ///
 /// # Errors
 /// The API server does not show the node, or the node has no zone.
-pub(crate) async fn node_zone(node: &str) -> Result<String, SubcommandError> {
+pub(super) async fn node_zone(node: &str) -> Result<String, SubcommandError> {
     let failed = |why: String, hint: &str| {
         let message = Message::new(why).with_hint(format!("{hint}, or turn off agent.zoneFromNode"));
         SubcommandError::new(Exit::No, message)
