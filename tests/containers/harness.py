@@ -40,7 +40,7 @@ def wait_for(what, condition, limit=300):
         except (AssertionError, pymysql.Error, json.JSONDecodeError) as error:
             result = error
         assert time.monotonic() < deadline, f"timed out waiting until {what}: {result}"
-        time.sleep(1)
+        time.sleep(0.5)
 
 
 def documented(part, guide="backup"):
@@ -142,8 +142,8 @@ class Members:
     def agent(self, *arguments, on=None):
         return self.execute(on or self.members[1], "mysql-ha-agent", *arguments)
 
-    def status(self):
-        return json.loads(self.execute(self.members[1], "sh", "-c", "mysql-ha-agent status --json || [ $? = 1 ]"))
+    def status(self, on=None):
+        return json.loads(self.execute(on or self.members[1], "sh", "-c", "mysql-ha-agent status --json || [ $? = 1 ]"))
 
     def primary(self):
         return self.status()["primary"]

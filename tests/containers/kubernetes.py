@@ -24,7 +24,7 @@ VALUES = {
     "global": {"imageRegistry": "localhost"},
     "commonLabels": {"team": "shop"},
     "auth": {"database": "shop_db", "username": "shop"},
-    "agent": {"image": {"tag": "test"}, "resources": LIMITED},
+    "agent": {"image": {"tag": "test"}, "resources": LIMITED, "config": {"failover": {"cooldown": "10s"}}},
     "mysql": {"image": {"tag": MYSQL_VERSION}, **POD},
     "router": POD,
     "zookeeper": {"image": {"tag": "test"}, **POD},
@@ -210,12 +210,18 @@ def an_empty_pod_0_does_not_lead_after_zookeeper_is_lost(cluster):
     stop_everything()
     kubectl("delete", "pvc", "data-orders-0", *[f"data-orders-zookeeper-{number}" for number in range(3)])
     kubectl("scale", "statefulset/orders-zookeeper", "--replicas=3")
+
+    def count_servers():
+        return sum(bool(member["agent"] and member["agent"]["server"]) for member in cluster.status(on="orders-0")["members"])
+
     # Alone, it cannot know about the data of the others.
     for count in [1, 3]:
         kubectl("scale", "statefulset/orders", f"--replicas={count}")
         wait_for("pod 0 waits", lambda: "a new one begins only once" in kubectl("logs", "orders-0"))
-        time.sleep(30)
-        assert "no topology yet" in kubectl("exec", "orders-0", "--", "mysql-ha-agent", "status", check=False)
+        wait_for("the agents report their servers", lambda: count_servers() == count)
+        # The member decides about once a second.
+        time.sleep(12)
+        assert cluster.status(on="orders-0")["topology"] is None
     cluster.agent("bootstrap", on="orders-1")
 
 

@@ -41,10 +41,12 @@ def start():
         "authentication": {"anonymous": {"enabled": True}, "webhook": {"enabled": False}},
         "authorization": {"mode": "AlwaysAllow"},
         "clusterDNS": [ADDRESS], "clusterDomain": "cluster.local", "resolvConf": "",
-        "syncFrequency": "10s", "failSwapOn": False, "cgroupsPerQOS": False, "enforceNodeAllocatable": [],
+        # A changed Secret arrives sooner, and a container that the cases end repeatedly does not wait for minutes.
+        "syncFrequency": "3s", "crashLoopBackOff": {"maxContainerRestartPeriod": "2s"},
+        "failSwapOn": False, "cgroupsPerQOS": False, "enforceNodeAllocatable": [],
         "evictionHard": {"memory.available": "1Mi"}, "imageGCHighThresholdPercent": 100,
-        # Tolerates limits that cannot be raised.
-        "featureGates": {"KubeletInUserNamespace": True},
+        # The first tolerates limits that cannot be raised.
+        "featureGates": {"KubeletInUserNamespace": True, "KubeletCrashLoopBackOffMax": True},
     }
     # The kubelet insists on these values, and the host must keep its own.
     for name, value in [("vm/overcommit_memory", "1"), ("kernel/panic", "10"), ("kernel/panic_on_oops", "1")]:
