@@ -7,7 +7,7 @@ import tempfile
 
 from harness import (
     INITIAL_SQL, MYSQL_VERSION, TOP, WORK, Members, add_event, assert_initial_data, assert_passwords_change, assert_restored,
-    await_initialisation, documented, interrupt_initialisation, rows, run, spawn, wait_for,
+    assert_status_says, await_initialisation, documented, interrupt_initialisation, rows, run, spawn, wait_for,
 )
 
 # A copy of packaging/compose, with initial SQL.
@@ -96,11 +96,13 @@ def a_dump_starts_a_new_project(cluster):
         cluster.compose("down", "--volumes", "--timeout=0")
         up, load = documented("RESTORE=dump").splitlines()
         shell(up, directory)
+        waiting = cluster.status_at("awaiting_dump")
         shell(f"head -n -3 backup.sql > part.sql; {load.replace('backup.sql', 'part.sql')} 2>&1 | grep 'load it again'", directory)
         shell(load, directory)
         cluster.settle()
         shell(f"{load} 2>&1 | grep 'has data already'", directory)
     assert_restored(cluster, earlier)
+    assert_status_says(waiting, "a dump")
 
 
 def a_data_directory_starts_a_new_project(cluster):

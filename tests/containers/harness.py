@@ -74,6 +74,11 @@ def assert_restored(copy, earlier):
         assert query(root, "SELECT STATUS, @@event_scheduler FROM information_schema.EVENTS") == (("DISABLED", "ON"),)
 
 
+def assert_status_says(status, text):
+    """Checks that the output of `status` has `text`, and no hint that is meant for a host."""
+    assert text in status and not re.search("bootstrap|systemctl|journalctl", status), status
+
+
 def await_initialisation():
     """Waits until some container is initialising an empty volume."""
     wait_for("mysqld initialises", lambda: "--initialize" in run("sh", "-c", "cat /proc/[0-9]*/cmdline", check=False))
@@ -117,8 +122,12 @@ def assert_passwords_change(cluster, change):
 
     change()
     wait_for("only the new passwords work", is_complete)
+    cluster.await_stage("running")
     # The old ZooKeeper password may no longer write.
-    script = """sed -E 's|password_file: [^ ,}]*zookeeper[^ ,}]*|password: "'$0'"|' /etc/mysql-ha-agent/agent.yaml > /tmp/old.yaml
+    script = """umask 077
+        printf %s "$0" > /tmp/old.password
+        sed -E 's|/[a-z/._-]*zookeeper[a-z._-]*password|/tmp/old.password|' /etc/mysql-ha-agent/agent.yaml > /tmp/old.yaml
+        grep -q old.password /tmp/old.yaml
         ! mysql-ha-agent pause --config /tmp/old.yaml 2>&1"""
     assert "auth" in cluster.execute(cluster.members[1], "bash", "-ec", script, old["zookeeper"]).lower()
     assert cluster.causes() == before
@@ -145,12 +154,33 @@ class Members:
     def status(self, on=None):
         return json.loads(self.execute(on or self.members[1], "sh", "-c", "mysql-ha-agent status --json || [ $? = 1 ]"))
 
+    def stages(self):
+        """Returns each member's stage in the lifecycle, or None if it reports none."""
+        agents = {member["name"]: member["agent"] or {} for member in self.status()["members"]}
+        return [agents.get(name, {}).get("lifecycle", {}).get("stage") for name in self.members]
+
+    def await_stage(self, stage):
+        def is_reached():
+            stages = self.stages()
+            assert set(stages) == {stage}, stages
+            return True
+
+        wait_for(f"every member reports {stage}", is_reached, 180)
+
+    def status_text(self):
+        return self.execute(self.members[1], "sh", "-c", "mysql-ha-agent status 2>&1 || [ $? = 1 ]")
+
+    def status_at(self, stage):
+        """Returns the output of `status` once the first member reports `stage`."""
+        wait_for(f"the first member reports {stage}", lambda: self.stages()[0] == stage, 180)
+        return self.status_text()
+
     def primary(self):
         return self.status()["primary"]
 
     def rotations(self):
         """Returns the different rotations and stages that the agents report."""
-        reports = [member["agent"].get("rotation", {}) for member in self.status()["members"]]
+        reports = [(member["agent"] or {}).get("rotation", {}) for member in self.status()["members"]]
         return {(report.get("id"), report.get("stage")) for report in reports}
 
     def causes(self):
@@ -160,7 +190,7 @@ class Members:
         return connect(address, "root", self.secret("root-password"))
 
     def secret(self, name):
-        return self.execute(self.members[1], "cat", f"/run/secrets/mysql-ha/{name}").strip()
+        return self.execute(self.members[1], "cat", f"/run/secrets/mysql-ha/{name}").rstrip("\r\n")
 
     def kill(self, member, pattern):
         """Sends SIGKILL to the processes whose command line matches the shell pattern."""

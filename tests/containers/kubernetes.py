@@ -1,7 +1,9 @@
 """The chart on Kubernetes, in a namespace with the restricted Pod Security Standard and `policies.yaml`."""
 
+import contextlib
 import json
 import os
+import secrets
 import signal
 import ssl
 import time
@@ -11,7 +13,7 @@ from pathlib import Path
 import node
 from harness import (
     INITIAL_SQL, MYSQL_VERSION, TOP, Members, add_event, assert_initial_data, assert_passwords_change, assert_restored,
-    await_initialisation, connect, documented, interrupt_initialisation, query, rows, run, wait_for,
+    assert_status_says, await_initialisation, connect, documented, interrupt_initialisation, query, rows, run, wait_for,
 )
 
 LIMITED = {"requests": {"cpu": "20m", "memory": "32Mi"}, "limits": {"memory": "2Gi"}}
@@ -55,20 +57,53 @@ def kubectl(*arguments, **options):
     return run("kubectl", *arguments, **options)
 
 
+def awkward_password():
+    """Returns a new password with the characters that SQL, YAML, option files and shells treat specially."""
+    return f"""{secrets.token_hex(4)} it's "a #b" \\n $HOME\\"""
+
+
+def patch_passwords(**passwords):
+    files = {f"{kind}-password": password for kind, password in passwords.items()}
+    kubectl("patch", "secret/orders", "--patch", json.dumps({"stringData": files}))
+
+
 class Cluster(Members):
     name = "orders"
+    failed_status = "orders-0 has not reported the stage initial_sql_failed"
 
     def install(self):
         node.start()
         kubectl("label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted")
         kubectl("create", "-f", TOP / "tests/containers/policies.yaml")
         kubectl("wait", "--for=condition=Established", "crd", "--all")
+        self.choose_passwords()
         self.helm()
+        # Every upgrade would otherwise undo the changes to the Secret.
+        EXTRAS["auth"] = dict.fromkeys(EXTRAS["auth"], "")
+
         interrupt_initialisation()
         wait_for("the broken file is named", lambda: "2-broken.sql has failed" in kubectl("logs", "orders-0"), 400)
+        # A case checks this, so that a wrong report does not prevent all others.
+        with contextlib.suppress(AssertionError):
+            self.failed_status = self.status_at("initial_sql_failed")
+
         EXTRAS["initdbScripts"]["2-broken.sql"] = "DO 1"
         self.helm()
         self.writes = (kubectl("get", "service/orders-writes", "-o=jsonpath={.spec.clusterIP}"), 3306)
+
+    def choose_passwords(self):
+        chosen = {kind: awkward_password() for kind in ["root", "agent", "replication", "zookeeper", "app"]}
+        self.first_passwords = chosen
+        EXTRAS["auth"] = {"rootPassword": chosen["root"], "replicationPassword": chosen["replication"], "password": chosen["app"]}
+
+        # The chart has no values for the other two, but keeps those in the Secret of an uninstalled release.
+        metadata = {
+            "name": "orders",
+            "labels": {"app.kubernetes.io/managed-by": "Helm"},
+            "annotations": {"meta.helm.sh/release-name": "orders", "meta.helm.sh/release-namespace": "default"},
+        }
+        files = {f"{kind}-password": chosen[kind] for kind in ["agent", "zookeeper"]}
+        kubectl("create", "-f", node.write("secret.json", {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": files}))
 
     def helm(self, members=3):
         self.members = [f"orders-{number}" for number in range(members)]
@@ -95,6 +130,11 @@ class Cluster(Members):
     def diagnostics(self):
         logs = ["logs", "-l=app.kubernetes.io/component=mysql", "--all-containers", "--prefix", "--tail=25", "--ignore-errors"]
         return kubectl("get", "pods", check=False) + kubectl(*logs, check=False)
+
+
+def status_has_named_the_failed_initial_sql(cluster):
+    assert_status_says(cluster.failed_status, "2-broken.sql has failed")
+    cluster.await_stage("running")
 
 
 def the_subcommands_work_through_exec(cluster):
@@ -128,7 +168,7 @@ def an_upgrade_of_the_chart_only_switches_over(cluster):
 def a_killed_agent_changes_no_role(cluster):
     old, before = cluster.primary(), cluster.causes()
     restarts = cluster.restarts(old)
-    cluster.kill(old, "*/mysql-ha-agent run ")
+    cluster.kill(old, "*mysql-ha-agent run ")
     time.sleep(15)
     assert cluster.restarts(old) == {**restarts, "agent": restarts["agent"] + 1}
     assert cluster.causes() == before
@@ -288,6 +328,7 @@ def copied_volumes_start_another_release(cluster):
 
 
 def the_values_take_effect(cluster):
+    assert {kind: cluster.secret(f"{kind}-password") for kind in cluster.first_passwords} == cluster.first_passwords
     assert {member["agent"]["zone"] for member in cluster.status()["members"]} == {"north"}
     assert cluster.execute("orders-1", "sh", "-c", "touch /own/file; echo $RELEASE $(id -u)").split() == ["orders", "1000650000"]
     service = json.loads(kubectl("get", "service/orders-reads", "-o=json"))
@@ -316,13 +357,19 @@ def the_values_take_effect(cluster):
 
 def all_passwords_change(cluster):
     before = [cluster.restarts(member) for member in cluster.members]
-    kubectl("patch", "secret/orders", "--patch", json.dumps({"stringData": {"agent-password": "it's"}}))
-    wait_for("it is refused", lambda: "agent-password must not contain" in kubectl("logs", "orders-1"))
-    kubectl("patch", "secret/orders", "--patch", json.dumps({"stringData": {"agent-password": cluster.execute(
-        "orders-1", "cat", "/var/lib/mysql-ha-agent/config/agent.mysql.password").strip()}}))
-    wait_for("it is withdrawn", lambda: cluster.secret("agent-password") != "it's")
+    valid = cluster.secret("replication-password")
+    patch_passwords(replication="x" * 33)
+    try:
+        wait_for("it is refused", lambda: "replication-password is longer than" in kubectl("logs", "orders-1"), 60)
+        cluster.await_stage("password_pending")
+        pending = cluster.status_text()
+    finally:
+        patch_passwords(replication=valid)
+    cluster.await_stage("running")
+
     assert_passwords_change(cluster, lambda: follow_guide("openssl rand", "kubernetes"))
     assert [cluster.restarts(member) for member in cluster.members] == before
+    assert_status_says(pending, "replication-password is longer than")
 
 
 def passwords_change_twice_during_a_rollout(cluster):
@@ -332,13 +379,16 @@ def passwords_change_twice_during_a_rollout(cluster):
     follow_guide("openssl rand", "kubernetes")
     kubectl("rollout", "restart", "statefulset/orders")
     kubectl("rollout", "status", "statefulset/orders", "--timeout=10m")
-    in_use = "cat /var/lib/mysql-ha-agent/config/agent.zookeeper.auth.password; ! test -e /var/lib/mysql-ha-agent/config/rotating"
+    in_use = "cat /var/lib/mysql-ha-agent/config/agent.zookeeper.auth.password"
     for member in cluster.members:
         wait_for("it uses them", lambda: cluster.execute(member, "sh", "-c", in_use).strip() == cluster.secret("zookeeper-password"))
+    cluster.await_stage("running")
 
 
 def a_member_with_a_new_volume_takes_part_in_the_next_change(cluster):
-    assert_passwords_change(cluster, lambda: follow_guide("openssl rand", "kubernetes"))
+    # This is the last change, so the nightly dump and `restore` run with these passwords.
+    passwords = {kind: awkward_password() for kind in ["root", "agent", "replication", "zookeeper"]}
+    assert_passwords_change(cluster, lambda: patch_passwords(**passwords))
 
 
 def issue(name, days):
@@ -380,6 +430,7 @@ def the_ca_changes_and_its_certificate_is_renewed(cluster):
 
 WITHOUT_FAILED_WRITES = [the_values_take_effect, all_passwords_change, the_ca_changes_and_its_certificate_is_renewed]
 CASES = [
+    status_has_named_the_failed_initial_sql,
     *WITHOUT_FAILED_WRITES,
     passwords_change_twice_during_a_rollout,
     the_subcommands_work_through_exec,
