@@ -189,6 +189,14 @@ class Members:
     def root(self, address):
         return connect(address, "root", self.secret("root-password"))
 
+    def ask(self, member, sql):
+        with self.root(self.addresses()[member]) as root:
+            return query(root, sql)
+
+    def was_cloned(self, member, since):
+        """Returns whether a clone into the member has begun after the Unix time `since`."""
+        return bool(self.ask(member, f"SELECT 1 FROM performance_schema.clone_status WHERE UNIX_TIMESTAMP(BEGIN_TIME) > {since}"))
+
     def secret(self, name):
         return self.execute(self.members[1], "cat", f"/run/secrets/mysql-ha/{name}").rstrip("\r\n")
 

@@ -89,7 +89,10 @@ class Cluster(Members):
 
         EXTRAS["initdbScripts"]["2-broken.sql"] = "DO 1"
         self.helm()
-        self.writes = (kubectl("get", "service/orders-writes", "-o=jsonpath={.spec.clusterIP}"), 3306)
+
+    @property
+    def writes(self):
+        return (kubectl("get", f"service/{self.name}-writes", "-o=jsonpath={.spec.clusterIP}"), 3306)
 
     def choose_passwords(self):
         chosen = {kind: awkward_password() for kind in ["root", "agent", "replication", "zookeeper", "app"]}
@@ -128,7 +131,8 @@ class Cluster(Members):
         wait_for("a failover may start", lambda: self.status()["failover"]["ready"])
 
     def diagnostics(self):
-        logs = ["logs", "-l=app.kubernetes.io/component=mysql", "--all-containers", "--prefix", "--tail=25", "--ignore-errors"]
+        selector = f"-l=app.kubernetes.io/component=mysql,app.kubernetes.io/instance={self.name}"
+        logs = ["logs", selector, "--all-containers", "--prefix", "--tail=25", "--ignore-errors"]
         return kubectl("get", "pods", check=False) + kubectl(*logs, check=False)
 
 
@@ -224,7 +228,7 @@ def pod_0_returns_with_an_empty_volume(cluster):
 
 def stop_everything():
     kubectl("scale", "statefulset", "--all", "--replicas=0")
-    wait_for("the pods are gone", lambda: not kubectl("get", "pods", "-l=app.kubernetes.io/component!=router", "-o=name"), 400)
+    wait_for("the pods are gone", lambda: not kubectl("get", "pods", "-l=app.kubernetes.io/component in (mysql,zookeeper)", "-o=name"), 400)
 
 
 def everything_stops_and_starts(cluster):
@@ -265,24 +269,31 @@ def an_empty_pod_0_does_not_lead_after_zookeeper_is_lost(cluster):
     cluster.agent("bootstrap", on="orders-1")
 
 
-class Copy(Cluster):
-    """Another release, which uses the ZooKeeper of the first."""
+class Release(Cluster):
+    """Another release, which uses the ZooKeeper of the first. It is uninstalled at the end of a `with` block."""
 
     def __init__(self, name):
         self.name, self.members = name, [f"{name}-{number}" for number in range(3)]
         hosts = [f"orders-zookeeper-{number}.orders-zookeeper:2181" for number in range(3)]
         self.values = node.write(f"{name}.yaml", {**VALUES, "zookeeper": {"hosts": hosts}, "router": {"replicas": 1, **POD}})
 
-    def check(self, earlier):
-        self.writes = (kubectl("get", f"service/{self.name}-writes", "-o=jsonpath={.spec.clusterIP}"), 3306)
-        assert_restored(self, earlier)
-        run("helm", "uninstall", self.name)
-        kubectl("delete", "pods", f"-l=app.kubernetes.io/instance={self.name}", "--now")
+    def __enter__(self):
+        return self
+
+    def __exit__(self, error, *_):
+        if error:
+            print(self.diagnostics())
+        run("helm", "uninstall", self.name, "--ignore-not-found")
+        kubectl("delete", "pods", f"-l=app.kubernetes.io/instance={self.name}", "--now", "--ignore-not-found")
+
+
+def shell(script):
+    script = script.replace("mysql:8.4", f"localhost/mysql:{MYSQL_VERSION}").replace("packaging/", f"{TOP}/packaging/")
+    run("bash", "-ec", script.replace("keep: 7", "keep: 1").replace("helm upgrade", "helm upgrade --force-conflicts"), cwd=node.STATE)
 
 
 def follow_guide(part, guide="backup"):
-    script = documented(part, guide).replace("mysql:8.4", f"localhost/mysql:{MYSQL_VERSION}").replace("packaging/", f"{TOP}/packaging/")
-    run("bash", "-ec", script.replace("keep: 7", "keep: 1").replace("helm upgrade", "helm upgrade --force-conflicts"), cwd=node.STATE)
+    shell(documented(part, guide))
 
 
 def a_scheduled_dump_starts_another_release(cluster):
@@ -300,30 +311,66 @@ def a_scheduled_dump_starts_another_release(cluster):
     assert "dumping" in log and f"dumping {cluster.primary()}." not in log and log.count("removed") == 1, log
     kubectl("delete", "jobs", "--all")
     follow_guide("kind: Pod")
-    copy = Copy("staging")
-    follow_guide("restore=dump")
-    copy.check(earlier)
+    install, load = documented("restore=dump").strip().rsplit("\n", 1)
+    with Release("staging") as staging:
+        shell(install)
+        waiting = staging.status_at("awaiting_dump")
+        shell(load)
+        assert_restored(staging, earlier)
+    assert_status_says(waiting, "a dump")
     assert cluster.causes() == before
+
+
+def copy_volume(cluster, member, recipient, row):
+    """Writes a row, and then gives the pod `recipient` a snapshot of the member's volume that has it."""
+    with cluster.root(cluster.writes) as root:
+        query(root, f"INSERT INTO app.t VALUES ({row})")
+    wait_for("the member has the row", lambda: cluster.ask(member, f"SELECT id FROM app.t WHERE id = {row}"))
+
+    volumes = json.loads(kubectl("get", "pv", "-o=json"))["items"]
+    free = next(it["metadata"]["name"] for it in volumes if it["status"]["phase"] == "Available")
+    source = kubectl("get", f"pvc/data-{member}", "-o=jsonpath={.spec.volumeName}")
+    mysqld = next(pid for pid, line in processes_of(member).items() if line.startswith("mysqld\0"))
+    os.kill(mysqld, signal.SIGSTOP)
+    # The agent may rename a file meanwhile.
+    run("cp", "-aT", node.STATE / source, node.STATE / free, check=False)
+    os.kill(mysqld, signal.SIGCONT)
+
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Gi"}}, "volumeName": free}
+    claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": f"data-{recipient}"}, "spec": spec}
+    kubectl("create", "-f", node.write("claim.json", claim))
+    kubectl("wait", "--for=jsonpath={.status.phase}=Bound", f"pv/{free}", "--timeout=1m")
 
 
 def copied_volumes_start_another_release(cluster):
     add_event(cluster)
     before, earlier, primary = cluster.causes(), rows(cluster), cluster.primary()
-    volumes = json.loads(kubectl("get", "pv", "-o=json"))["items"]
-    free = [it["metadata"]["name"] for it in volumes if it["status"]["phase"] == "Available"]
-    for number, member in enumerate([next(name for name in cluster.members if name != primary), primary]):
-        source = kubectl("get", f"pvc/data-{member}", "-o=jsonpath={.spec.volumeName}")
-        mysqld = next(pid for pid, line in processes_of(member).items() if line.startswith("mysqld\0"))
-        os.kill(mysqld, signal.SIGSTOP)
-        # The agent may rename a file meanwhile.
-        run("cp", "-aT", node.STATE / source, node.STATE / free[number], check=False)
-        os.kill(mysqld, signal.SIGCONT)
-        spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Gi"}}, "volumeName": free[number]}
-        claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": f"data-copy-{number}"}, "spec": spec}
-        kubectl("create", "-f", node.write("claim.json", claim))
-    copy = Copy("copy")
-    run("helm", "install", "copy", TOP / "packaging/chart", "--values", copy.values, "--set=restore=volumes")
-    copy.check(earlier)
+    replica = next(name for name in cluster.members if name != primary)
+    copy_volume(cluster, primary, "copy-2", row=-1)
+    copy_volume(cluster, replica, "copy-0", row=-2)
+    copy_volume(cluster, replica, "copy-1", row=-3)
+
+    def count_marks():
+        client = ["mysql", "--user=app", "--password=app-secret", "--skip-column-names"]
+        return [int(copy.execute(member, *client, "--execute=SELECT COUNT(*) FROM app.t WHERE id < 0")) for member in copy.members]
+
+    with Release("copy") as copy:
+        run("helm", "install", "copy", TOP / "packaging/chart", "--values", copy.values, "--set=restore=volumes")
+        wait_for("the newer copy is refused", lambda: "that copy-0 lacks" in kubectl("logs", "copy-0"), 180)
+        wait_for("every server runs", count_marks, 120)
+        time.sleep(10)
+        refusal = copy.status_text()
+        assert copy.status()["topology"] is None
+        assert count_marks() == [2, 3, 1]
+
+        since = time.time()
+        kubectl("delete", "pvc/data-copy-1", "pod/copy-1")
+        copy.settle()
+        copy.await_stage("running")
+        assert count_marks() == [2, 2, 2]
+        assert [copy.was_cloned(member, since) for member in copy.members] == [False, True, True]
+        assert_restored(copy, earlier)
+    assert_status_says(refusal, "that copy-0 lacks")
     assert cluster.causes() == before
 
 

@@ -57,7 +57,7 @@ def start():
     spawn("coredns", "coredns", "-conf", write("Corefile", dns))
     wait_for("the node is ready", lambda: run("kubectl", "wait", "--for=condition=Ready", "node/node"))
     run("kubectl", "label", "node/node", "topology.kubernetes.io/zone=north")
-    volumes = [volume(f"volume-{number}") for number in range(24)]
+    volumes = [volume(f"volume-{number}") for number in range(32)]
     run("kubectl", "create", "-f", write("volumes.json", {"apiVersion": "v1", "kind": "List", "items": volumes}))
 
 
