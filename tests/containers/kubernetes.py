@@ -12,8 +12,9 @@ from pathlib import Path
 
 import node
 from harness import (
-    INITIAL_SQL, MYSQL_VERSION, TOP, Members, add_event, assert_initial_data, assert_passwords_change, assert_restored,
-    assert_status_says, await_initialisation, connect, documented, interrupt_initialisation, query, rows, run, wait_for,
+    INITIAL_SQL, MYSQL_VERSION, TOP, WORK, Members, Workload, add_event, assert_initial_data, assert_passwords_change,
+    assert_restored, assert_status_says, await_initialisation, connect, documented, interrupt_initialisation, query, rows, run,
+    wait_for,
 )
 
 LIMITED = {"requests": {"cpu": "20m", "memory": "32Mi"}, "limits": {"memory": "2Gi"}}
@@ -32,11 +33,13 @@ VALUES = {
     "zookeeper": {"image": {"tag": "test"}, **POD},
     "backup": POD,
 }
+SETTINGS = {"event_scheduler": False, "init_connect": "DO 1<2", "clone_max_concurrency": 7}
 # Only for the first release.
 EXTRAS = {
     "initdbScripts": {"1-runs.sql": INITIAL_SQL, "2-broken.sql": "SELEKT 1"},
     "agent": {"zoneFromNode": True},
     "mysql": {
+        "config": SETTINGS,
         "sidecars": [{
             "name": "own", "image": "localhost/mysql-ha-agent:test", "command": ["sleep", "infinity"], "resources": LIMITED,
             "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}, "readOnlyRootFilesystem": True},
@@ -156,17 +159,53 @@ def a_deleted_primary_switches_over_and_returns_with_a_new_address(cluster):
     assert cluster.addresses()[old] != addresses[old]
 
 
-def an_upgrade_of_the_chart_only_switches_over(cluster):
-    before, old = cluster.causes(), {pod["metadata"]["uid"] for pod in cluster.pods().values()}
-    VALUES["agent"]["image"]["tag"] = "next"
-    # The later cases initialise new volumes with these.
-    EXTRAS["mysql"]["config"] = {"event_scheduler": False, "init_connect": "DO 1<2", "clone_max_concurrency": 7}
-    cluster.helm()
-    kubectl("rollout", "status", "statefulset/orders", "--timeout=10m")
-    assert not old & {pod["metadata"]["uid"] for pod in cluster.pods().values()}
-    assert set(cluster.causes()[len(before):]) == {"switchover"}, cluster.causes()
-    with cluster.root(cluster.writes) as root:
-        assert query(root, "SELECT @@event_scheduler, @@init_connect, @@clone_max_concurrency") == (("OFF", "DO 1<2", 7),)
+def assert_settings(cluster):
+    for member in cluster.members:
+        assert cluster.ask(member, "SELECT @@event_scheduler, @@init_connect, @@clone_max_concurrency") == (("OFF", "DO 1<2", 7),)
+
+
+def an_upgrade_of_the_chart_only_switches_over(_):
+    markers = {".mysql-ha-owner", ".mysql-ha-incomplete", ".mysql-ha-restored", "rotating"}
+
+    def deploy(source, *options):
+        run("helm", "upgrade", "--install", "legacy", source / "packaging/chart", "--values", release.values, "--set=restore=volumes", *options)
+        kubectl("rollout", "status", "statefulset/legacy", "--timeout=6m")
+        release.settle()
+
+    def state_files(member):
+        names = release.execute(member, "ls", "-A", "/var/lib/mysql", "/var/lib/mysql-ha-agent/config").split()
+        return set(names) & {*markers, ".mysql-ha-state"}
+
+    def identities():
+        """Returns what an erasure or a clone would change."""
+        script = "cd /var/lib/mysql; cat auto.cnf; stat -c %i mysql.ibd app/t.ibd"
+        return [release.execute(member, "sh", "-ec", script) for member in release.members]
+
+    def pod_ids():
+        return {pod["metadata"]["uid"] for pod in release.pods().values()}
+
+    with Release("legacy") as release:
+        deploy(WORK / "legacy", "--set=agent.image.tag=legacy")
+        assert all(state_files(member) == {".mysql-ha-owner"} for member in release.members)
+
+        with Workload(release) as workload:
+            before, old_pods, since = release.causes(), pod_ids(), time.time()
+            old_identities = wait_for("every member has the table", identities)
+
+            deploy(TOP, "--values", node.write("settings.json", {"mysql": {"config": SETTINGS}}))
+            release.await_stage("running")
+            assert not old_pods & pod_ids()
+            wait_for("the markers are gone", lambda: all(state_files(it) == {".mysql-ha-state"} for it in release.members), 30)
+
+            # `restore` is still set, and no marker protects the volume any longer.
+            kubectl("delete", "pod", "legacy-2")
+            release.settle()
+            print(f"the upgraded release: {workload.verify()}")
+
+        assert set(release.causes()[len(before):]) == {"switchover"}, release.causes()
+        assert identities() == old_identities
+        assert not any(release.was_cloned(member, since) for member in release.members)
+        assert_settings(release)
 
 
 def a_killed_agent_changes_no_role(cluster):
@@ -376,6 +415,7 @@ def copied_volumes_start_another_release(cluster):
 
 def the_values_take_effect(cluster):
     assert {kind: cluster.secret(f"{kind}-password") for kind in cluster.first_passwords} == cluster.first_passwords
+    assert_settings(cluster)
     assert {member["agent"]["zone"] for member in cluster.status()["members"]} == {"north"}
     assert cluster.execute("orders-1", "sh", "-c", "touch /own/file; echo $RELEASE $(id -u)").split() == ["orders", "1000650000"]
     service = json.loads(kubectl("get", "service/orders-reads", "-o=json"))
