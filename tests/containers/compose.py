@@ -6,8 +6,9 @@ import shutil
 import tempfile
 
 from harness import (
-    INITIAL_SQL, MYSQL_VERSION, TOP, WORK, Members, add_event, assert_initial_data, assert_passwords_change, assert_restored,
-    assert_status_says, await_initialisation, documented, interrupt_initialisation, rows, run, spawn, wait_for,
+    INITIAL_SQL, MYSQL_VERSION, TOP, WORK, Members, Workload, add_event, assert_initial_data, assert_passwords_change,
+    assert_restored, assert_restores_and_rejoins, assert_status_says, await_initialisation, documented, interrupt_initialisation,
+    restored_before_a_mistake, rows, run, spawn, totals, wait_for,
 )
 
 # A copy of packaging/compose, with initial SQL.
@@ -82,9 +83,32 @@ def everything_stops_and_starts(cluster):
     cluster.compose("up", "--detach")
 
 
-def shell(script, directory):
+def shell(script, directory=PROJECT):
     compose = f"docker-compose -f {PROJECT}/compose.yaml"
     run("bash", "-ec", script.replace("docker compose", compose), cwd=directory)
+
+
+def a_restored_replica_rejoins(cluster):
+    shell(documented("entrypoint dump"))
+    assert_restores_and_rejoins(cluster, documented("docker compose exec", "restore"), shell)
+
+
+def a_restore_takes_the_cluster_back(cluster):
+    shell(documented("entrypoint dump"))
+    earlier = rows(cluster)
+    # Some of these writes are discarded on purpose.
+    with Workload(cluster) as workload:
+        with restored_before_a_mistake(cluster, documented("docker compose exec", "restore"), shell) as replica:
+            cluster.agent("restore", "--discard-later-writes", on=replica)
+        cluster.settle()
+        assert not workload.two_writers, workload.two_writers
+
+    assert cluster.primary() == replica and cluster.causes()[-1] == "restored", cluster.causes()
+    assert earlier <= rows(cluster)
+    for member in cluster.members:
+        assert totals(cluster, member) == [10, 20], member
+    with Workload(cluster) as workload:
+        workload.verify()
 
 
 def a_dump_starts_a_new_project(cluster):
@@ -119,10 +143,10 @@ def a_data_directory_starts_a_new_project(cluster):
 
 
 def all_passwords_change(cluster):
-    assert_passwords_change(cluster, lambda: shell(documented("passwords passwords", "compose"), PROJECT))
+    assert_passwords_change(cluster, lambda: shell(documented("passwords passwords", "compose")))
 
 
 WITHOUT_FAILED_WRITES = [all_passwords_change]
-REPLACE_THE_CLUSTER = [a_dump_starts_a_new_project, a_data_directory_starts_a_new_project]
+REPLACE_THE_CLUSTER = [a_restore_takes_the_cluster_back, a_dump_starts_a_new_project, a_data_directory_starts_a_new_project]
 CASES = [all_passwords_change, a_killed_mysqld_fails_over, a_stopped_primary_switches_over, an_empty_first_volume_is_cloned, everything_stops_and_starts]
-CASES += REPLACE_THE_CLUSTER
+CASES += [a_restored_replica_rejoins, *REPLACE_THE_CLUSTER]

@@ -20,7 +20,7 @@ INITIAL_SQL = "CREATE TABLE runs (name CHAR(20) PRIMARY KEY); SET @name = @@host
 
 
 def run(*command, check=True, **options):
-    result = subprocess.run([str(word) for word in command], capture_output=True, text=True, **options)
+    result = subprocess.run([str(word) for word in command], capture_output=True, text=True, timeout=900, **options)
     assert not check or result.returncode == 0, f"{command}: {result.stdout}{result.stderr}"
     return result.stdout if check else result.stdout + result.stderr
 
@@ -74,8 +74,62 @@ def assert_restored(copy, earlier):
         assert query(root, "SELECT STATUS, @@event_scheduler FROM information_schema.EVENTS") == (("DISABLED", "ON"),)
 
 
+def totals(cluster, member):
+    return [total for total, in cluster.ask(member, "SELECT total FROM app.orders ORDER BY id")]
+
+
+@contextlib.contextmanager
+def restored_before_a_mistake(cluster, block, shell):
+    """Makes a mistake, and has `shell` run the guide's `block`, which restores the third member. Yields that member."""
+    replica = cluster.members[2]
+    if cluster.primary() == replica:
+        cluster.agent("promote", cluster.members[0])
+        cluster.settle()
+
+    earlier = rows(cluster)
+    with cluster.root(cluster.writes) as root:
+        query(root, "DROP TABLE IF EXISTS app.orders")
+        query(root, "CREATE TABLE app.orders (id INT PRIMARY KEY, total INT)")
+        query(root, "INSERT INTO app.orders VALUES (1, 10), (2, 20)")
+        query(root, "UPDATE app.orders SET total = 0")
+        query(root, "INSERT INTO app.orders VALUES (3, 30)")
+
+    found = json.loads(cluster.agent("restore", "--find", "app.orders", "--json"))["transactions"]
+    mistake = [it for it in found if it["kinds"] == ["UPDATE"]][-1]
+    assert mistake["rows"] == 2, found
+
+    cluster.is_restoring = True
+    try:
+        before = cluster.causes()
+        shell(block.replace("UUID:NUMBER", mistake["gtid"]))
+        assert totals(cluster, replica) == [10, 20]
+        assert earlier <= {row for row, in cluster.ask(replica, "SELECT id FROM app.t")}
+        assert totals(cluster, cluster.primary()) == [0, 0, 30]
+        assert cluster.causes() == before
+        yield replica
+    except Exception:
+        # The later cases need the member.
+        with contextlib.suppress(AssertionError):
+            cluster.agent("restore", "--rejoin", "--clone", on=replica)
+        raise
+    finally:
+        cluster.is_restoring = False
+
+
+def assert_restores_and_rejoins(cluster, block, shell):
+    since = time.time()
+    with restored_before_a_mistake(cluster, block, shell) as replica:
+        cluster.agent("restore", "--rejoin", on=replica)
+    cluster.settle()
+    assert totals(cluster, replica) == [0, 0, 30]
+    # A clone would hide that the restored data differs.
+    assert not cluster.was_cloned(replica, since)
+
+
 def assert_status_says(status, text):
     """Checks that the output of `status` has `text`, and no hint that is meant for a host."""
+    # The lines are wrapped, and the headline gives the cause of the last role change.
+    status = " ".join(status.split()).replace("(bootstrap)", "")
     assert text in status and not re.search("bootstrap|systemctl|journalctl", status), status
 
 
@@ -147,6 +201,8 @@ def query(connection, sql):
 
 class Members:
     """A cluster. A subclass has `members`, `writes`, `execute(member, *command)` and `addresses()`."""
+
+    is_restoring = False
 
     def agent(self, *arguments, on=None):
         return self.execute(on or self.members[1], "mysql-ha-agent", *arguments)
@@ -256,8 +312,10 @@ class Workload:
         connections, refreshed = {}, 0
 
         def is_writable(address):
+            # `restore` and the clones after it write as administrators, and keep only the applications out.
+            variable = "read_only" if self.cluster.is_restoring else "super_read_only"
             try:
-                return query(connections[address], "SELECT @@super_read_only") == ((0,),)
+                return query(connections[address], f"SELECT @@{variable}") == ((0,),)
             except (pymysql.Error, KeyError):
                 connections.pop(address, None)
 

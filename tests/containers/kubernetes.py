@@ -1,6 +1,7 @@
 """The chart on Kubernetes, in a namespace with the restricted Pod Security Standard and `policies.yaml`."""
 
 import contextlib
+import functools
 import json
 import os
 import secrets
@@ -13,8 +14,8 @@ from pathlib import Path
 import node
 from harness import (
     INITIAL_SQL, MYSQL_VERSION, TOP, WORK, Members, Workload, add_event, assert_initial_data, assert_passwords_change,
-    assert_restored, assert_status_says, await_initialisation, connect, documented, interrupt_initialisation, query, rows, run,
-    wait_for,
+    assert_restored, assert_restores_and_rejoins, assert_status_says, await_initialisation, connect, documented,
+    interrupt_initialisation, query, rows, run, wait_for,
 )
 
 LIMITED = {"requests": {"cpu": "20m", "memory": "32Mi"}, "limits": {"memory": "2Gi"}}
@@ -335,9 +336,11 @@ def follow_guide(part, guide="backup"):
     shell(documented(part, guide))
 
 
-def a_scheduled_dump_starts_another_release(cluster):
+@functools.cache
+def download_nightly_dump(cluster):
+    """Writes backup.sql.gz, and returns rows that it must have."""
     add_event(cluster)
-    before, earlier = cluster.causes(), rows(cluster)
+    earlier = rows(cluster)
     values = json.loads(run("helm", "get", "values", "orders", "--output=json"))
     node.write("orders.yaml", "".join(f"{key}: {json.dumps(value)}\n" for key, value in values.items() if key != "backup"))
     # Neither the guide's values nor its pod have what the policies ask for.
@@ -350,6 +353,17 @@ def a_scheduled_dump_starts_another_release(cluster):
     assert "dumping" in log and f"dumping {cluster.primary()}." not in log and log.count("removed") == 1, log
     kubectl("delete", "jobs", "--all")
     follow_guide("kind: Pod")
+    return earlier
+
+
+def a_replica_is_restored_from_the_scheduled_dump(cluster):
+    download_nightly_dump(cluster)
+    assert_restores_and_rejoins(cluster, documented("kubectl exec", "restore"), shell)
+
+
+def a_scheduled_dump_starts_another_release(cluster):
+    before = cluster.causes()
+    earlier = download_nightly_dump(cluster)
     install, load = documented("restore=dump").strip().rsplit("\n", 1)
     with Release("staging") as staging:
         shell(install)
@@ -379,6 +393,7 @@ def copy_volume(cluster, member, recipient, row):
     claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": f"data-{recipient}"}, "spec": spec}
     kubectl("create", "-f", node.write("claim.json", claim))
     kubectl("wait", "--for=jsonpath={.status.phase}=Bound", f"pv/{free}", "--timeout=1m")
+    cluster.settle()
 
 
 def copied_volumes_start_another_release(cluster):
@@ -529,9 +544,10 @@ CASES = [
     the_guard_kills_a_frozen_mysqld_without_an_agent,
     an_upgrade_of_the_chart_only_switches_over,
     a_killed_pod_fails_over,
-    a_scheduled_dump_starts_another_release,
     copied_volumes_start_another_release,
     everything_stops_and_starts,
     it_scales_to_five_and_back,
+    a_scheduled_dump_starts_another_release,
+    a_replica_is_restored_from_the_scheduled_dump,
     an_empty_pod_0_does_not_lead_after_zookeeper_is_lost,
 ]
