@@ -15,6 +15,7 @@ mod browser;
 pub mod certificates;
 mod checks;
 mod cluster;
+pub mod containers;
 pub mod dns;
 pub mod doc_blocks;
 pub mod ensemble;

@@ -37,7 +37,7 @@ pub(crate) async fn connect_app(address: SocketAddrV4, secure: bool) -> Result<C
     connect(options.ssl_opts(tls), Duration::from_millis(500)).await
 }
 
-async fn connect(options: OptsBuilder, limit: Duration) -> Result<Conn, Failure> {
+pub(crate) async fn connect(options: OptsBuilder, limit: Duration) -> Result<Conn, Failure> {
     // The driver has no connect timeout, and a paused server accepts connections without replying.
     match tokio::time::timeout(limit, Conn::new(options)).await {
         Ok(Ok(conn)) => Ok(conn),

@@ -236,10 +236,7 @@ impl Bench {
     }
 
     async fn intercept(&self, command: &str, fault: &str, step: &str) -> (CommandOutput, Vec<String>) {
-        let script = repository()
-            .join("tests/generated/procedures/intercept.py")
-            .display()
-            .to_string();
+        let script = repository().join("tests/support/intercept.py").display().to_string();
         let file = self.cluster.hosts[0].folder.join("trace").display().to_string();
         let output = self
             .run_under(&["python3", "-S", &script, &file, fault, step], command)

@@ -58,7 +58,7 @@ def start(command):
         assert seccomp.seccomp_load(context) == 0, "the kernel has no seccomp notifications"
         loaded.set()
         sender.join()
-        os.execv(command[0], command)
+        os.execvp(command[0], command)
     theirs.close()
     return pid, socket.recv_fds(ours, 1, 1)[1][0]
 
@@ -72,6 +72,8 @@ class Call:
         self.id, self.thread, _, number, _, _, *self.args = struct.unpack("QIIiIQ6Q", raw)
         self.listener, self.name, self.process = listener, NAMES[number], f"/proc/{self.thread}"
         self.statement_address = None
+        # The files that the call names. `effect` sets them.
+        self.paths = []
 
     def answer(self, error=0):
         fcntl.ioctl(self.listener, SEND, struct.pack("QqiI", self.id, 0, -error, 0 if error else CONTINUE))
@@ -95,6 +97,7 @@ class Call:
         if self.name in PATH_CALLS:
             return self.path_effect(*PATH_CALLS[self.name])
         target = os.readlink(f"{self.process}/fd/{self.args[0]}")
+        self.paths = [target]
         if target.startswith("socket:"):
             return next(filter(None, (self.request(*buffer) for buffer in self.buffers())), None)
         if target.startswith("pipe:") and self.args[0] > 2 and self.name == "write":
@@ -108,6 +111,7 @@ class Call:
         if verb == "create" and not flags & (os.O_CREAT | os.O_TRUNC):
             return None
         paths = [os.fsdecode(self.read(self.args[at], 4096).partition(b"\0")[0]) for at in positions]
+        self.paths = paths
         directory = ctypes.c_int(self.args[positions[0] - 1]).value if "at" in self.name else -1
         exists = os.path.lexists(os.path.join(self.process, "cwd" if directory < 0 else f"fd/{directory}", paths[0]))
         changes = {"remove": exists, "run": exists, "mkdir": not exists, "create": not exists or flags & os.O_TRUNC}
@@ -138,6 +142,9 @@ class Call:
                 path = re.search(rb"\0\0\0.(/[\w./-]*)", data[12:], re.S)
                 # A transaction that creates a node and expects another version of it only tests a permission.
                 if path and code == 14 and data[15] in (1, 15) and data.count(path[0]) == 2:
+                    return None
+                # So do a change of an ACL with version -2, and the deletion of lock -1.
+                if (code == 7 and data.endswith(b"\xff\xff\xff\xfe")) or (code == 14 and b"/lock--" in data):
                     return None
                 node = re.sub(r"(?<!db)\d+", "N", path[1].decode() if path else "")
                 return f"zookeeper {ZOOKEEPER_WRITES.get(code, code)} {node}"
@@ -189,4 +196,5 @@ def await_return(call):
         pass
 
 
-main(*sys.argv[1:])
+if __name__ == "__main__":
+    main(*sys.argv[1:])
