@@ -16,6 +16,7 @@ mod certificates;
 mod changes;
 mod channels;
 mod combined_faults;
+mod containers;
 mod containment;
 mod crashes;
 mod dashboard;
