@@ -5,6 +5,7 @@
 
 mod bench;
 mod catalog;
+mod containers;
 mod operator;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -21,7 +22,8 @@ use crate::runner::{self, Runner, lock};
 
 /// What the full tier runs.
 const SAMPLE: &str = "init:again:create-user:repl_db2:kill leave:again:stop-replica maintenance-primary:again:kill \
-    restore:again:load-user:kill:then-db3-restore-rejoin rotate:again:db1-rotate-tls:rename:agent.yaml:fail:then-db3-rotate-finish";
+    restore:again:load-user:kill:then-db3-restore-rejoin rotate:again:db1-rotate-tls:rename:agent.yaml:fail:then-db3-rotate-finish \
+    container-join:kill";
 /// The share of cases that get a cluster of their own, in percent. Starting one costs more than several cases.
 const FRESH: u64 = 10;
 
@@ -252,6 +254,12 @@ fn result_file(name: &str, extension: &str) -> PathBuf {
 }
 
 #[test]
+#[ignore = "needs root"]
+fn containers_interrupted_at_every_step() {
+    containers::run(SAMPLE, &results());
+}
+
+#[test]
 #[ignore = "needs servers"]
 fn interruptions_at_every_step() {
     let mut runner = Runner::new("procedures", SAMPLE);
@@ -262,6 +270,7 @@ fn interruptions_at_every_step() {
             .filters
             .extend(search::draw(known.iter().map(ToString::to_string)));
     }
+    runner.filters.retain(|filter| !filter.starts_with(containers::PREFIX));
     let names: Vec<&str> = runner
         .filters
         .iter()
