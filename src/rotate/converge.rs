@@ -36,7 +36,7 @@ pub(super) async fn converge(host: &mut Host<'_>, args: &Options, directory: &Pa
 
     if matches!(own_stage, None | Some(Stage::Prepared)) {
         save_superseded_secrets(host, &id)?;
-        prepare::prepare(host, args, Some(wanted)).await?;
+        first_round(host, args, wanted).await?;
     }
 
     let progress = host.progress().await.map_err(failed)?;
@@ -57,6 +57,12 @@ pub(super) async fn converge(host: &mut Host<'_>, args: &Options, directory: &Pa
     Ok(summary)
 }
 
+async fn first_round(host: &mut Host<'_>, args: &Options, secrets: Pending) -> Result<(), SubcommandError> {
+    prepare::prepare(host, args, Some(secrets)).await?;
+    // The second round gives access to the ZooKeeper passwords of its session, which must include the new one.
+    host.reconnect().await
+}
+
 /// Runs this host's second round of an earlier rotation, whose secrets some host uses already.
 async fn finish_earlier_rotation(
     host: &mut Host<'_>,
@@ -68,7 +74,7 @@ async fn finish_earlier_rotation(
     if let Some(superseded) = superseded
         && progress.may_prepare(&superseded.id).is_ok()
     {
-        prepare::prepare(host, args, Some(superseded)).await?;
+        first_round(host, args, superseded).await?;
     }
 
     finish::finish(host).await?;
