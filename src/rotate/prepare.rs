@@ -63,7 +63,13 @@ pub(super) async fn prepare(
         return Ok(describe_steps(host, &pending, &users));
     }
 
-    install_secrets(host, &pending, &server).await.map_err(failed)?;
+    // `--to` repeats this round after an interrupted second one, which may have replaced password files. The agent
+    // loads those only with the next stage, so waiting for that here would never end.
+    let is_installed = args.to.is_some() && is_prepared(host, &progress, &pending.id);
+    if !is_installed {
+        install_secrets(host, &pending, &server).await.map_err(failed)?;
+    }
+
     // The accounts change last, so that every host knows of the rotation before an account has two passwords.
     if !planned.statements.is_empty() {
         let current = account_changes(host, &pending, &mut admin).await.map_err(failed)?;
@@ -79,6 +85,15 @@ pub(super) async fn prepare(
 
     let progress = host.progress().await.map_err(failed)?;
     Ok(next_steps(host, &pending, &progress))
+}
+
+/// Returns whether this host's file of new secrets, its configuration and its agent all have the rotation `id`.
+fn is_prepared(host: &Host<'_>, progress: &Progress, id: &str) -> bool {
+    let config = &host.config;
+    let is_stored = matches!(Pending::read(&host.path, config), Ok(Some(stored)) if stored.id == id);
+    let is_configured = config.rotation().is_some_and(|rotation| rotation.id == id);
+    let is_published = !progress.behind(id, Stage::Prepared).contains(&config.name.as_str());
+    is_stored && is_configured && is_published
 }
 
 /// Checks that this host may join or resume the rotation whose secrets are `pending`.
