@@ -79,10 +79,9 @@ impl Executor<'_> {
             Action::DisableEvents { enable_scheduler } => events::disable_all(&mut self.admin, *enable_scheduler)
                 .await
                 .map_err(|error| self.describe(&error)),
-            Action::Reconnect => {
-                repair::kill_other_sessions(own_target(self.config)).await;
-                Ok(())
-            }
+            Action::Reconnect => repair::kill_other_sessions(own_target(self.config))
+                .await
+                .map_err(|error| self.describe(&error)),
             Action::ReloadSystemd => systemctl.run(&["daemon-reload"]).await,
             Action::Stop(Units { guard, agent, .. }) => systemctl.run(&["stop", agent, guard]).await,
             Action::Start(Units { guard, agent, handover }) => {

@@ -13,6 +13,7 @@ use crate::local_server::target::own_target;
 use crate::mysql::admin::rotation::ALLOW_REUSE;
 use crate::mysql::admin::{grants, provision};
 use crate::mysql::connection::error::{MysqlError, code};
+use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, identifier, literal};
 use crate::mysql::sessions::unlogged::{DISABLE_LOGGING, ENABLE_LOGGING};
 use crate::operations::session::Tree;
@@ -482,7 +483,7 @@ impl Repairer<'_> {
                 }
 
                 if is_agent && before == Login::LacksPrivileges {
-                    kill_other_sessions(target).await;
+                    let _ = kill_other_sessions(target).await;
                 }
             }
         }
@@ -516,19 +517,17 @@ fn still_broken(repair: &Repair, cause: Option<MysqlError>) -> Message {
 }
 
 /// Ends the other sessions of the user of `target`, because they keep the roles and privileges that they had when they
-/// logged in. Ignores errors.
-pub(super) async fn kill_other_sessions(target: Target) {
+/// logged in.
+pub(super) async fn kill_other_sessions(target: Target) -> Result<(), MysqlError> {
     let sql = format!(
         "SELECT ID FROM information_schema.PROCESSLIST WHERE ID <> CONNECTION_ID() AND USER = {}",
         literal(target.user())
     );
     let mut conn = LazyConnection::new(target);
-    let sessions = conn.rows(&sql, STATEMENT_TIMEOUT).await.unwrap_or_default();
+    let sessions = conn.rows(&sql, STATEMENT_TIMEOUT).await?;
 
-    for id in sessions.iter().filter_map(|session| session.number("ID")) {
-        // The session may have ended already.
-        let _ = conn.run(&format!("KILL {id}"), STATEMENT_TIMEOUT).await;
-    }
+    let ids = sessions.iter().filter_map(|session| session.number("ID"));
+    conn.kill(ids.collect()).await
 }
 
 /// Returns whether a login from this host can test `account`. It says nothing about an account for another subnet, or

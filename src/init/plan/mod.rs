@@ -51,14 +51,17 @@ pub(super) fn plan(input: &Input<'_>) -> Result<Plan, Message> {
     plan.install_certificate(input)?;
 
     plan.repair_broken_accounts(input)?;
-    match input.backup.map(|(backup, _)| backup.purpose) {
-        Some(Purpose::Accounts) => plan.add("repair the cluster's MySQL accounts", Action::RepairAccounts),
-        Some(Purpose::Copy) => {
-            change_system_tables(&mut plan, input, &option_file)?;
-            // A session keeps the privileges that it had when it logged in.
-            plan.add("end the sessions of the old accounts", Action::Reconnect);
-        }
-        None => change_system_tables(&mut plan, input, &option_file)?,
+    let purpose = input.backup.map(|(backup, _)| backup.purpose);
+    if purpose == Some(Purpose::Accounts) {
+        plan.add("repair the cluster's MySQL accounts", Action::RepairAccounts);
+    } else {
+        change_system_tables(&mut plan, input, &option_file)?;
+    }
+
+    // A session keeps the privileges that it had when it logged in. An interrupted run may have replaced the accounts.
+    let starts_from_backup = input.args.restore && role == Role::Primary && input.is_agent_running();
+    if purpose == Some(Purpose::Copy) || starts_from_backup {
+        plan.add("end the sessions of the old accounts", Action::Reconnect);
     }
 
     plan.set_up_services(input);
