@@ -14,6 +14,7 @@ use crate::init::{authority, observe};
 use crate::local_server::target::own_target;
 use crate::mysql::admin::rotation::{self, Accounts};
 use crate::mysql::connection::{LazyConnection, Location, Target};
+use crate::os::files::errors::if_exists;
 use crate::os::runtime::exit::{SubcommandError, refused, usage};
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::Stage;
@@ -311,7 +312,7 @@ fn clean_up(host: &Host<'_>, pending: &Pending, datadir: &str) -> std::io::Resul
     }
 
     // This file exists only if the ZooKeeper password is not in agent.yaml.
-    let _ = fs::remove_file(host.path.with_extension(SECOND));
+    if_exists(fs::remove_file(host.path.with_extension(SECOND)))?;
 
     let pending_file = pending::path(&host.path);
     let secrets_file = secrets_path(&host.path);
