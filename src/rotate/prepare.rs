@@ -13,7 +13,7 @@ use crate::mysql::admin::rotation::{self, Accounts};
 use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, literal};
 use crate::os::runtime::exit::{SubcommandError, refused, usage};
 use mysql_ha_core::model::message::Message;
-use mysql_ha_core::model::records::Stage;
+use mysql_ha_core::model::records::{Freshness, Stage};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 const HEADER: &str = "# Written by `mysql-ha-agent rotate`. Protect it like MySQL's root password.\n";
@@ -334,10 +334,16 @@ async fn password_changes<'a>(
     Ok(changes)
 }
 
-/// Returns whether any member rejects this login. One that cannot be reached does not count.
+/// Returns whether any member rejects this login. One that cannot be reached does not count. Neither does one that
+/// lags or has diverged, because adding the password again would not reach it.
 async fn any_member_rejects(host: &Host<'_>, cluster: &ClusterSnapshot, user: &str, password: &str) -> bool {
     for node in cluster.agents.values() {
-        if host.accepts(&node.record.address, user, password).await == Ok(false) {
+        let agent = &node.record;
+        let is_cut_off = agent
+            .server
+            .as_ref()
+            .is_some_and(|server| server.freshness != Freshness::CaughtUp || !server.errant.is_empty());
+        if !is_cut_off && host.accepts(&agent.address, user, password).await == Ok(false) {
             return true;
         }
     }
