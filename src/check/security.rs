@@ -12,8 +12,10 @@ use crate::mysql::connection::LazyConnection;
 use crate::mysql::probe::certificate::Loaded;
 use crate::operations::session::Tree;
 use crate::os::files::private::foreign_parent;
+use crate::store;
 use mysql_ha_core::findings;
 use mysql_ha_core::model::message::Message;
+use mysql_ha_core::model::platform::Platform;
 
 const SECONDS_PER_DAY: i64 = 86_400;
 /// The permission bit that lets all users read a file.
@@ -24,7 +26,10 @@ pub(super) fn host(config: &Config, path: &Path, report: &mut Report) {
     secrets(config, path, report);
     directories(config, report);
     certificates(config, report);
-    if let Some(unfinished) = findings::unfinished_rotation(&config.rotation()) {
+    // A container finishes its rotation automatically, and `status` shows the progress.
+    if store::platform(config) == Platform::Host
+        && let Some(unfinished) = findings::unfinished_rotation(&config.rotation())
+    {
         report.found("rotation", Verdict::Warn, unfinished);
     }
 }
@@ -197,7 +202,10 @@ pub(super) fn peers(config: &Config, report: &mut Report) {
         report.pass("mysql-peers", "MySQL peers are verified by their TLS certificates");
     } else {
         let problem = "MySQL peers are not verified: a host that poses as a member can obtain the MySQL passwords";
-        let hint = "run 'mysql-ha-agent rotate --tls', or set mysql.tls.ca_file for your own certificates";
+        let hint = match store::platform(config) {
+            Platform::Host => "run 'mysql-ha-agent rotate --tls', or set mysql.tls.ca_file for your own certificates",
+            Platform::Container => "set the chart's tls.enabled, or mysql.tls.ca_file for your own certificates",
+        };
         report.warn("mysql-peers", problem, hint);
     }
 }
