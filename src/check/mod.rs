@@ -39,6 +39,7 @@ use crate::os::mysqld::process::FindError;
 use crate::store;
 use mysql_ha_core::findings;
 use mysql_ha_core::model::facts::ServerFacts;
+use mysql_ha_core::model::lifecycle::LifecycleStage::{AwaitingDump, InitialSqlFailed, Loading};
 use mysql_ha_core::model::records::{DurabilitySettings, Mode};
 use mysql_ha_core::model::snapshot::{ClusterSnapshot, Session};
 use mysql_ha_core::report::status::is_silenced;
@@ -57,6 +58,18 @@ pub(crate) async fn check(config: &Config, path: &Path) -> Report {
 ///
 /// Write availability comes first. systemd and other hosts come last, because each timeout costs seconds.
 async fn run_rules(config: &Config, path: &Path, report: &mut Report) {
+    // The other rules would advise doing manually what the setup has yet to do.
+    if let Some(lifecycle) = store::lifecycle(config).read()
+        && matches!(lifecycle.stage, AwaitingDump | Loading | InitialSqlFailed)
+    {
+        report.fail(
+            "container-setup",
+            lifecycle.detail,
+            "run 'check' again when the cluster has formed",
+        );
+        return;
+    }
+
     security::host(config, path, report);
     hooks::hooks(config, report);
     guard(config, report);
