@@ -25,11 +25,10 @@ use crate::operations::{
     bootstrap, config_test, fence, leave, local_lease, maintenance, pause, preremove, prestop, promote, rejoin, remove,
     session, standby,
 };
-use crate::os::runtime::exit::{Exit, SubcommandError, refused};
+use crate::os::runtime::exit::{Exit, SubcommandError};
 use crate::rewind::prestart;
-use crate::{rotate, store};
+use crate::rotate;
 use mysql_ha_core::model::message::Message;
-use mysql_ha_core::model::platform::Platform;
 
 /// Parses the command line, runs the subcommand and returns its exit code. `--version` prints `version`.
 pub fn main(version: &'static str) -> ExitCode {
@@ -158,12 +157,6 @@ async fn run_subcommand(cli: &Cli, config: &Config, out: &Printer) -> Result<Exi
         CliCommand::Preremove => out.done(&preremove::preremove(config)?),
 
         CliCommand::Leave => out.done(&leave::leave_cluster(config, out).await?),
-        CliCommand::Rotate(args) if args.to.is_none() && store::platform(config) == Platform::Container => {
-            let problem = Message::new("a container would undo this rotation, because it follows its secret");
-            return Err(refused(
-                problem.with_hint("change the secret; see docs/reference/containers.md#passwords"),
-            ));
-        }
         CliCommand::Rotate(args) => out.done(&rotate::rotate(&args.options(), config.clone(), path, out).await?),
         CliCommand::Standby(command) => out.done(&standby_command(config, command, out).await?),
         CliCommand::Bootstrap => out.done(&bootstrap::bootstrap(config).await?),
@@ -327,11 +320,7 @@ async fn status_command(config: &Config, json: bool, watch: bool) -> Result<Exit
     let node = session::node_config(config, "status")?;
     let screen = Screen::of_stdout(watch && !json);
     loop {
-        let mut status = session::status(&mut tree, &node).await;
-        if let Some(lifecycle) = crate::store::lifecycle(config).read() {
-            status = status.with_local_lifecycle(&tree.now(), &config.name, lifecycle);
-        }
-
+        let status = session::status_on_host(config, &mut tree, &node).await;
         let text = if json {
             to_json(&status)
         } else {

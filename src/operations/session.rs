@@ -11,6 +11,7 @@ use crate::agent::copies;
 use crate::config::Config;
 use crate::os::clock;
 use crate::os::runtime::exit::{Exit, SubcommandError, refused};
+use crate::store;
 use crate::zookeeper::viewer::Viewer;
 use crate::zookeeper::writer::{Outcome, Refusal, Writer};
 use mysql_ha_core::context::Context;
@@ -18,6 +19,7 @@ use mysql_ha_core::findings;
 use mysql_ha_core::model::action::{Op, Path, Purpose, Write};
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::node_config::NodeConfig;
+use mysql_ha_core::model::platform::Platform;
 use mysql_ha_core::model::records::{HistoryRecord, ServerRecord, Topology};
 use mysql_ha_core::model::server::Server;
 use mysql_ha_core::model::snapshot::{ClusterSnapshot, Node};
@@ -209,6 +211,11 @@ pub(crate) fn check_not_restoring(snapshot: &ClusterSnapshot, name: &str) -> Res
     }
 }
 
+/// Returns whether this member runs in a container.
+pub(crate) fn is_in_container(config: &Config) -> bool {
+    store::platform(config) == Platform::Container
+}
+
 /// Returns whether another host wrote `state_dir`.
 pub(crate) fn has_copied_state(config: &Config) -> bool {
     copies::origin(config).is_some()
@@ -279,6 +286,15 @@ pub(crate) async fn status(tree: &mut Tree, node: &NodeConfig) -> Status {
         status.problems = vec![Message::new(why)];
     }
     status
+}
+
+/// Like [`status`], with what only this host knows: its container's report, until the agent has published that.
+pub(crate) async fn status_on_host(config: &Config, tree: &mut Tree, node: &NodeConfig) -> Status {
+    let status = status(tree, node).await;
+    match store::lifecycle(config).read() {
+        Some(lifecycle) => status.with_local_lifecycle(&tree.now(), &config.name, lifecycle),
+        None => status,
+    }
 }
 
 /// Computes the status of `node.cluster` from its records. `newest` is its last role change.

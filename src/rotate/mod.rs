@@ -22,8 +22,9 @@ use std::path::Path;
 use self::host::Host;
 pub(crate) use self::options::{Options, Rotated};
 use crate::config::Config;
-use crate::operations::Reporter;
-use crate::os::runtime::exit::SubcommandError;
+use crate::operations::{Reporter, session};
+use crate::os::runtime::exit::{SubcommandError, refused};
+use mysql_ha_core::model::message::Message;
 
 /// Runs one round on this host. `reporter` gets each step that is done.
 pub(crate) async fn rotate(
@@ -32,6 +33,12 @@ pub(crate) async fn rotate(
     path: &Path,
     reporter: &dyn Reporter,
 ) -> Result<String, SubcommandError> {
+    if args.to.is_none() && session::is_in_container(&config) {
+        let problem = Message::new("a container would undo this rotation, because it follows its secret");
+        let hint = "change the secret; see docs/reference/containers.md#passwords";
+        return Err(refused(problem.with_hint(hint)));
+    }
+
     let mut host = Host::open(config, path, reporter).await?;
     match &args.to {
         Some(directory) => converge::converge(&mut host, args, directory).await,
