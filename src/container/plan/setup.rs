@@ -82,7 +82,8 @@ pub(super) fn root_is_denied() -> Message {
 fn zookeeper_rejects(input: &Input, server: &ServerFacts) -> Message {
     let name = &input.name;
     let hint = if !server.is_empty() {
-        format!("the volume of {name} is a copy, or has missed a password change; save what you need, and replace it")
+        // A rejected login says nothing about the data, which may be the last copy.
+        format!("{name} uses the password in its volume; compare it with the secret, and check ZooKeeper's ACLs")
     } else if input.cluster.exists {
         format!("if a password change waits for this empty member, run 'mysql-ha-agent remove {name}' on another")
     } else {

@@ -322,3 +322,15 @@ fn a_bootstrap_from_a_backup_is_repeated_after_a_rollback() {
     input.cluster.is_member = true;
     assert_eq!(set_up(&input).step, Some(Step::FinishRestore));
 }
+
+#[test]
+fn a_rejected_zookeeper_password_is_no_reason_to_give_up_data() {
+    let mut input = forming("db2", Phase::Ready);
+    input.cluster.rejects_password = true;
+    server(&mut input).executed = gtids(10);
+
+    let decision = set_up(&input);
+    let text = decision.detail.to_string();
+    assert_eq!(decision.step, None);
+    assert!(text.contains("ACLs") && !text.contains("replace"), "{text}");
+}
