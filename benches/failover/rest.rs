@@ -25,8 +25,8 @@ pub(crate) struct AgentAtRest {
     pub(crate) resident_kb: u64,
     /// Processor time used, as a share of one core.
     pub(crate) cpu: f64,
-    /// Writes to `agents/<name>`, one per renewal.
-    pub(crate) renewals: u64,
+    /// Writes to `agents/<name>`.
+    pub(crate) reports: u64,
     /// `VmRSS` of the host's guard, in kB.
     pub(crate) guard_kb: u64,
 }
@@ -49,7 +49,7 @@ pub(crate) async fn measure(cluster: &Cluster) -> Rest {
                 name: host.name.clone(),
                 resident_kb: resident_kb(pid(host)),
                 cpu,
-                renewals: after.1 - before.1,
+                reports: after.1 - before.1,
                 guard_kb: resident_kb(guard),
             }
         });

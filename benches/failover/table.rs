@@ -42,7 +42,7 @@ pub(crate) fn print_case(case: Case, runs: &[Run]) {
 /// Prints the idle resource usage.
 pub(crate) fn print_rest(rest: &Rest) {
     println!(
-        "\n| idle agent, {:.0} s | resident MB | % of a core | renewals | its guard, resident MB |\n\
+        "\n| idle agent, {:.0} s | resident MB | % of a core | reports | its guard, resident MB |\n\
          | --- | ---: | ---: | ---: | ---: |",
         rest.length.as_secs_f64()
     );
@@ -54,12 +54,9 @@ pub(crate) fn print_rest(rest: &Rest) {
             "| {} ({role}) | {mb:.1} | {:.2} | {} | {guard:.1} |",
             agent.name,
             agent.cpu * 100.0,
-            agent.renewals
+            agent.reports
         );
     }
-    let renewals: u64 = rest.agents.iter().map(|agent| agent.renewals).sum();
-    println!(
-        "\nZooKeeper transactions: {} for {renewals} renewals. Wanted: ≤ 15 MB, ≤ 0.3 %, ≤ 1 transaction each; the guard ≤ 5 MB.",
-        rest.transactions
-    );
+    let reports: u64 = rest.agents.iter().map(|agent| agent.reports).sum();
+    println!("\nZooKeeper transactions: {} for {reports} reports.", rest.transactions);
 }

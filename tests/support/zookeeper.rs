@@ -351,6 +351,8 @@ pub fn record(name: &str, instance: &str) -> AgentRecord {
         non_sync: false,
         replica_source: None,
         never_degrades: false,
+        format: AgentRecord::FORMAT,
+        idle: false,
         standby_grace_s: None,
         standby_grace_end: None,
         lifecycle: None,

@@ -1,7 +1,7 @@
 //! Renews the lease, in a task that waits only for ZooKeeper.
 //!
-//! Each renewal transaction includes the server's observation, so an idle agent writes once per
-//! `zookeeper.renew_interval`. An agent without a lease publishes its observation at the same rate.
+//! Each renewal transaction includes the server's observation, so the holder writes once per
+//! `zookeeper.renew_interval`. An agent without a lease publishes its observation at the same rate, unless it is idle.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -30,6 +30,7 @@ use mysql_ha_core::model::snapshot::{ClusterSnapshot, Session};
 use mysql_ha_core::model::time::{Moment, in_ms};
 use mysql_ha_core::model::view::LocalLease;
 use mysql_ha_core::report::agent_record::agent_record;
+use mysql_ha_core::report::idle::{self, Publication};
 
 const GUARD_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 /// The delay before a failed write of the lease file is retried.
@@ -65,7 +66,7 @@ impl RenewalTask {
         let mut schedule = Schedule::new(self.shared.config.borrow().renew_interval, now());
         loop {
             if let Some(trigger) = schedule.start(now()) {
-                let renewal = self.renew_or_publish().await;
+                let renewal = self.renew_or_publish(&mut schedule).await;
                 schedule.finish(&renewal, now());
                 if trigger != Trigger::Retry {
                     self.verify_registration();
@@ -171,7 +172,7 @@ impl RenewalTask {
     }
 
     /// Renews the lease, or only publishes the observation if none is held.
-    async fn renew_or_publish(&mut self) -> Renewal {
+    async fn renew_or_publish(&mut self, schedule: &mut Schedule) -> Renewal {
         let record = self.record();
         self.ensure_registered(&record).await;
 
@@ -196,10 +197,13 @@ impl RenewalTask {
                 self.shared.metrics.renewals.observe(took.as_secs_f64());
                 debug!(ms = in_ms(*took), "lease renewed");
             }
-            Renewal::NotHeld => {
-                let outcome = self.registration.publish(&record).await;
-                debug!(?outcome, "observation published");
-            }
+            Renewal::NotHeld => match idle::publication(&snapshot, &record, now()) {
+                Publication::Now { idle } => {
+                    let outcome = self.registration.publish(&AgentRecord { idle, ..record }).await;
+                    debug!(?outcome, idle, "observation published");
+                }
+                Publication::NotBefore(due_at) => schedule.no_later_than(due_at),
+            },
             Renewal::OtherSession => info!(
                 event = "new_session",
                 "new ZooKeeper session; the master node must be recreated before the next lease renewal"

@@ -3,14 +3,13 @@
 //! Clients reach a member at its address, so the address decides whether a server is ours. `mysql.socket` does not.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use crate::context::Context;
 use crate::model::records::Member;
 use crate::model::timing;
 
-/// How many reports an agent may miss before its server counts as unattended.
-const MISSED_REPORTS: u32 = 2;
+/// A server counts as unattended once its agent has missed this many reports by a whole interval.
+const MISSED_REPORTS: u32 = 1;
 
 /// Returns whether the unexpected local server answers at `mysql.advertise`. `None` until that has been tried.
 pub fn is_advertised(ctx: &Context<'_>) -> Option<bool> {
@@ -51,7 +50,8 @@ fn is_reported(ctx: &Context<'_>, name: &str, member: &Member) -> bool {
     };
 
     // A dead agent's record lasts as long as its session.
-    if timing::has_missed(agent, MISSED_REPORTS, Duration::ZERO, ctx.now) {
+    let margin = agent.record.intervals.renew();
+    if timing::has_missed(agent, MISSED_REPORTS, margin, ctx.now) {
         return false;
     }
     ctx.server_of(name)

@@ -53,6 +53,11 @@ impl Schedule {
         self.requested = true;
     }
 
+    /// Brings the next periodic renewal forward to `latest`, unless it is due before.
+    pub fn no_later_than(&mut self, latest: Moment) {
+        self.next_periodic = self.next_periodic.min(latest);
+    }
+
     /// Returns the last session passed to [`Schedule::on_session`], or 0.
     pub fn session(&self) -> i64 {
         self.session

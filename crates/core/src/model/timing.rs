@@ -117,10 +117,12 @@ fn time_between_sends(earlier: &Lease, later: &Lease) -> Option<Duration> {
     Some(Duration::from_micros(gap_us))
 }
 
-/// Returns whether an agent has missed `reports` of its own reports, with `margin` for their delivery.
+/// Returns whether an agent has missed `reports` of its own reports, with `margin` for their delivery. Those that
+/// an idle agent leaves out count only once its next record is due.
 #[must_use]
 pub fn has_missed(agent: &Versioned<AgentRecord>, reports: u32, margin: Duration, now: Moment) -> bool {
-    now.since(agent.first_seen) > agent.record.intervals.renew() * reports + margin
+    let regular = agent.record.intervals.renew() * reports;
+    now.since(agent.first_seen) > regular.max(agent.record.next_due_after()) + margin
 }
 
 /// Returns how old a reading can be in the record of the slowest member: one interval to read its server, and one to

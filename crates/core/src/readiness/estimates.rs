@@ -21,7 +21,7 @@ pub struct Ages {
     pub now: Wall,
     /// Returns the time between two timestamps. `None` if either is invalid or the second is not later.
     pub between: fn(&Wall, &Wall) -> Option<Duration>,
-    /// The age at which a record is stale. A live agent publishes once per renewal interval.
+    /// The age at which a record is stale, if its agent publishes once per renewal interval.
     pub fresh_within: Duration,
 }
 

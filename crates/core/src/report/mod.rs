@@ -5,4 +5,5 @@ pub mod dashboard;
 pub mod display;
 pub mod fleet;
 pub mod health_checks;
+pub mod idle;
 pub mod status;

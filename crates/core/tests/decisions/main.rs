@@ -20,6 +20,7 @@ mod flow_control;
 mod gray;
 mod history;
 mod hooks;
+mod idle;
 mod large_transactions;
 mod lifecycle;
 mod maintenance;

@@ -4,6 +4,7 @@ use mysql_ha_core::decision::Decision;
 use mysql_ha_core::lease::{Commit, Connection, Event, Operation, Outcome, Renew, Renewal, Step, Wanted, writes_lease};
 use mysql_ha_core::model::action::{Op, Record};
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::report::idle::{self, Publication};
 
 use super::client::{Caller, Reply, Request};
 use super::ensemble::GRANTED;
@@ -86,12 +87,30 @@ impl World {
     fn renewed(&mut self, i: usize, renewal: &Renewal) {
         if matches!(renewal, Renewal::NotHeld | Renewal::OtherSession)
             && let Some(Connection { session, .. }) = self.working_connection(i)
-            && let Some(update) = self.agent_update(i, session, self.observation(i))
+            && let Some(record) = self.due_report(i, renewal)
+            && let Some(update) = self.agent_update(i, session, record)
         {
             self.zk.transact(session, &[update]);
         }
         let now = self.now(i);
         self.agents[i].schedule.finish(renewal, now);
+    }
+
+    /// Returns the record to publish after `renewal`, unless an idle agent leaves it out.
+    fn due_report(&mut self, i: usize, renewal: &Renewal) -> Option<Record> {
+        let mut record = self.observation(i);
+        if *renewal == Renewal::NotHeld
+            && let Record::Agent(report) = &mut record
+        {
+            match idle::publication(&self.agents[i].snapshot, report, self.now(i)) {
+                Publication::Now { idle } => report.idle = idle,
+                Publication::NotBefore(due_at) => {
+                    self.agents[i].schedule.no_later_than(due_at);
+                    return None;
+                }
+            }
+        }
+        Some(record)
     }
 
     /// Returns the operation that publishes `record`, if `session` has registered the agent.

@@ -103,6 +103,29 @@ impl ClusterSnapshot {
         self.maintenance_of(name)?.restore.as_ref()
     }
 
+    /// Returns whether every agent that reads this cluster's records is known to have [`AgentRecord::FORMAT`]. An agent
+    /// that is down may return with any version.
+    #[must_use]
+    pub fn all_agents_are_current(&self) -> bool {
+        let Some(topology) = self.topology.record() else {
+            return false;
+        };
+        if topology
+            .link
+            .as_ref()
+            .is_some_and(|link| link.remote.is_cluster() && link.remote_outdated)
+        {
+            return false;
+        }
+
+        let are_present = topology.members.keys().all(|name| self.agents.contains_key(name));
+        are_present
+            && self
+                .agents
+                .values()
+                .all(|agent| agent.record.format >= AgentRecord::FORMAT)
+    }
+
     /// Returns the node of agent `name` if session `id` owns it.
     #[must_use]
     pub fn agent_in(&self, name: &str, id: i64) -> Option<&Versioned<AgentRecord>> {

@@ -122,7 +122,8 @@ fn member_status(name: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> MemberS
     let server = published.and_then(|agent| agent.server.as_ref());
     let age = published.and_then(|agent| (ages.between)(&agent.at, &ages.now));
     let age_ms = age.and_then(|age| u64::try_from(age.as_millis()).ok());
-    let is_stale = age.is_some_and(|age| age > ages.fresh_within);
+    let idle_time = published.map_or(Duration::ZERO, idle_time);
+    let is_stale = age.is_some_and(|age| age.saturating_sub(idle_time) > ages.fresh_within);
 
     let address = match recorded {
         Some(member) => member.address.clone(),
@@ -149,6 +150,12 @@ fn member_status(name: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> MemberS
     }
 }
 
+/// Returns how much older than usual a record may get because its agent is idle. Allowing for all of that keeps the
+/// margin for the difference between two hosts' clocks.
+fn idle_time(agent: &AgentRecord) -> Duration {
+    agent.next_due_after().saturating_sub(agent.intervals.renew())
+}
+
 /// Returns the copy of an agent's record that the status shows. `age` is the record's age, if that is known.
 fn record_for_display(snapshot: &ClusterSnapshot, published: &AgentRecord, age: Option<Duration>) -> AgentRecord {
     let mut agent = published.clone();
@@ -163,7 +170,7 @@ fn record_for_display(snapshot: &ClusterSnapshot, published: &AgentRecord, age: 
     if let Some(server) = &mut agent.server
         && server.lag_ms == Some(0)
         && let Some(age) = age
-        && age > ServerRecord::ZERO_LAG_LIFETIME
+        && age > ServerRecord::ZERO_LAG_LIFETIME + idle_time(published)
     {
         server.lag_ms = u64::try_from(age.as_millis()).ok();
     }

@@ -33,6 +33,9 @@ pub struct AgentRecord {
     pub instance: String,
     /// The program's version.
     pub agent_version: String,
+    /// The records that the agent understands: [`Self::FORMAT`], or 0 up to version 0.3.0.
+    #[serde(default)]
+    pub format: u32,
     /// When this was observed.
     pub at: Wall,
     /// The configured `zone`.
@@ -68,6 +71,9 @@ pub struct AgentRecord {
     /// How often the agent reports.
     #[serde(default)]
     pub intervals: Intervals,
+    /// Unless something changes, the next record follows only after [`Intervals::idle`].
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub idle: bool,
     /// The configured `mysql.replication.user`.
     pub replication_user: String,
     /// Whether a guard is running on this host, if known.
@@ -117,6 +123,21 @@ pub struct AgentRecord {
     /// The progress of the member's setup. Only a member in a container has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lifecycle: Option<Lifecycle>,
+}
+
+impl AgentRecord {
+    /// An agent of this format understands [`Self::idle`].
+    pub const FORMAT: u32 = 1;
+
+    /// Returns the time after which the next record is due.
+    #[must_use]
+    pub fn next_due_after(&self) -> Duration {
+        if self.idle {
+            self.intervals.idle()
+        } else {
+            self.intervals.renew()
+        }
+    }
 }
 
 /// A server's role according to its own agent.
@@ -183,6 +204,17 @@ impl Intervals {
     #[must_use]
     pub fn renew(self) -> Duration {
         Duration::from_millis(self.renew_ms)
+    }
+
+    /// Returns the time between two records of an idle replica.
+    #[must_use]
+    pub fn idle(self) -> Duration {
+        const MAX_RENEWALS: u32 = 5;
+        const DELIVERY_TIME: Duration = Duration::from_millis(300);
+
+        // Clients must get the next record while they still believe its lag.
+        let longest = ServerRecord::ZERO_LAG_LIFETIME.saturating_sub(DELIVERY_TIME);
+        longest.clamp(self.renew(), self.renew() * MAX_RENEWALS)
     }
 
     /// Returns [`Self::heartbeat_ms`].
