@@ -162,7 +162,7 @@ fn is_published(node: &str, tree: &Tree) -> bool {
     let is_published_directory = node == tree.directory(AGENTS) || node == tree.directory(HISTORY);
     let is_published_record = matches!(
         tree.path(node),
-        Some(Path::Topology | Path::Agent(_) | Path::History(_))
+        Some(Path::Topology | Path::GtidBase | Path::Agent(_) | Path::History(_))
     );
     is_base_or_ancestor || is_published_directory || is_published_record
 }

@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use tracing::warn;
 use zookeeper_client::Stat;
 
-use super::tree::{Tree, decode};
+use super::tree::{Tree, decode, decode_expanded};
 use mysql_ha_core::model::action::Path;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::Lease;
@@ -19,7 +19,7 @@ use mysql_ha_core::model::timing::sent_by;
 pub(super) fn apply(snapshot: &mut ClusterSnapshot, tree: &Tree, path: &Path, answer: &Answer, now: Moment) {
     let damaged = &mut snapshot.damaged;
     match path {
-        Path::Topology | Path::Agent(_) => apply_published(snapshot, tree, path, answer, now),
+        Path::Topology | Path::GtidBase | Path::Agent(_) => apply_published(snapshot, tree, path, answer, now),
         Path::Lease => apply_lease(snapshot, answer, now),
         Path::Master => update_or_keep(&mut snapshot.master, damaged, path, answer, now, keep_unchanged),
         Path::Switchover => update_or_keep(&mut snapshot.switchover, damaged, path, answer, now, keep_unchanged),
@@ -41,14 +41,19 @@ pub(super) fn apply(snapshot: &mut ClusterSnapshot, tree: &Tree, path: &Path, an
 /// Updates the lease. A version that is first seen after a reconnect may be backdated ([`sent_by`]).
 fn apply_lease(snapshot: &mut ClusterSnapshot, answer: &Answer, now: Moment) {
     let previous = snapshot.lease.present().cloned();
-    update_or_keep(
-        &mut snapshot.lease,
+    let mut node = std::mem::take(&mut snapshot.lease);
+    update_node(&mut node, answer, now, |bytes| decode_expanded(bytes, snapshot));
+
+    let keep = |last| keep_lease(last, now);
+    keep_if_damaged(
+        &mut node,
+        previous.clone(),
         &mut snapshot.damaged,
         &Path::Lease,
         answer,
-        now,
-        |last| keep_lease(last, now),
+        keep,
     );
+    snapshot.lease = node;
 
     if let Node::Present(lease) = &mut snapshot.lease
         && lease.first_seen == now
@@ -79,10 +84,7 @@ fn keep_unchanged<T>(last: Versioned<T>) -> Option<Versioned<T>> {
     Some(last)
 }
 
-/// Updates `node`, and records in `damaged` whether its data is unreadable.
-///
-/// If the data is unreadable, the last valid record may stay in use ([`fallback_record`]). `keep` adjusts that record,
-/// or returns `None` to discard it.
+/// Updates `node`, or keeps its record if the new data is unreadable ([`keep_if_damaged`]).
 fn update_or_keep<T: DeserializeOwned + Clone>(
     node: &mut Node<T>,
     damaged: &mut BTreeMap<String, Message>,
@@ -93,7 +95,21 @@ fn update_or_keep<T: DeserializeOwned + Clone>(
 ) {
     let last = node.present().cloned();
     update_node(node, answer, now, decode);
+    keep_if_damaged(node, last, damaged, path, answer, keep);
+}
 
+/// Records in `damaged` whether the data of the updated `node` is unreadable.
+///
+/// If so, the `last` valid record may stay in use ([`fallback_record`]). `keep` adjusts that record, or returns `None`
+/// to discard it.
+fn keep_if_damaged<T>(
+    node: &mut Node<T>,
+    last: Option<Versioned<T>>,
+    damaged: &mut BTreeMap<String, Message>,
+    path: &Path,
+    answer: &Answer,
+    keep: impl FnOnce(Versioned<T>) -> Option<Versioned<T>>,
+) {
     if let Answer::Data(_, stat) = answer
         && let Node::Unreadable { why, .. } = &*node
     {
@@ -173,6 +189,28 @@ mod tests {
 
     fn first_seen(snapshot: &ClusterSnapshot) -> Moment {
         snapshot.lease.present().unwrap().first_seen
+    }
+
+    #[test]
+    fn an_abbreviated_lease_is_whole_or_unreadable() {
+        const UUID: &str = "7c2c3a1e-0000-4000-8000-000000000001";
+        let base = |id: &str, last: u32| format!(r#"{{"id": "{id}", "gtids": "{UUID}:1-{last}"}}"#);
+        let bases = format!(r#"{{"current": {}, "previous": {}}}"#, base("b", 20), base("a", 9));
+        let fields =
+            format!(r#"{{"watermark": "{UUID}:10", "gtid_base": {{"id": "a", "except": {{"watermark": ""}}}}, "#);
+        let lease = LEASE.replacen('{', &fields, 1);
+
+        let tree = Tree::new("/mysql-ha", "orders");
+        let mut snapshot = ClusterSnapshot::default();
+        let mut watermark_with = |bases, version| {
+            apply(&mut snapshot, &tree, &Path::GtidBase, &bases, Moment(0));
+            apply(&mut snapshot, &tree, &Path::Lease, &data(&lease, 7, version), Moment(0));
+            snapshot.lease.record().map(|lease| lease.watermark.count())
+        };
+        assert_eq!(watermark_with(Answer::Absent, 10), None);
+        assert_eq!(watermark_with(data(&bases, 8, 0), 20), Some(10));
+        assert_eq!(watermark_with(data("damaged", 8, 1), 30), Some(10));
+        assert_eq!(watermark_with(Answer::Absent, 40), Some(10));
     }
 
     #[test]

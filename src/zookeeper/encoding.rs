@@ -1,9 +1,11 @@
 //! The JSON encoding of records.
 
+use serde::Serialize;
 use serde_json::Value;
 
 use mysql_ha_core::model::action::Record;
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::gtid_base::{Abbreviation, GtidBase};
 use mysql_ha_core::model::records::DurabilityMode;
 
 /// Records above this size, in bytes, are shrunk. ZooKeeper closes the connection on a request above 1 MB
@@ -16,6 +18,28 @@ const LONG_STRING: usize = 4096;
 pub(super) fn encode(record: &Record) -> Vec<u8> {
     let stored = stored_standby(record);
     to_json(stored.as_ref().unwrap_or(record)).expect("records always serialize to JSON")
+}
+
+/// Like [`encode`], but stores the long GTID sets of a lease or an agent's record relative to `base`.
+pub(super) fn encode_abbreviated(record: &Record, base: &GtidBase) -> Vec<u8> {
+    #[derive(Serialize)]
+    struct Stored {
+        #[serde(flatten)]
+        record: Record,
+        gtid_base: Abbreviation,
+    }
+
+    let mut record = record.clone();
+    let abbreviation = match &mut record {
+        Record::Lease(lease) => base.abbreviate(lease),
+        Record::Agent(agent) => base.abbreviate(agent.as_mut()),
+        _ => None,
+    };
+
+    match abbreviation {
+        Some(gtid_base) => to_json(&Stored { record, gtid_base }).expect("records always serialize to JSON"),
+        None => encode(&record),
+    }
 }
 
 /// Returns the stored form of a `topology` in the mode `standby`, or `None` for any other record.
@@ -36,7 +60,7 @@ fn stored_standby(record: &Record) -> Option<Record> {
     Some(Record::Topology(stored))
 }
 
-fn to_json(record: &Record) -> serde_json::Result<Vec<u8>> {
+fn to_json(record: &impl Serialize) -> serde_json::Result<Vec<u8>> {
     let bytes = serde_json::to_vec(record)?;
     if bytes.len() <= LARGE_RECORD {
         return Ok(bytes);

@@ -18,8 +18,9 @@ use mysql_ha_core::model::snapshot::ClusterSnapshot;
 /// the lease renewals on the same server.
 const CONCURRENCY: usize = 16;
 
-/// The nodes that are read in one request, so that they are consistent.
-const NODES: [Path; 6] = [
+/// The nodes that are read in one request, so that they are consistent. `lease` needs `gtid_base` before it.
+const NODES: [Path; 7] = [
+    Path::GtidBase,
     Path::Topology,
     Path::Master,
     Path::Lease,

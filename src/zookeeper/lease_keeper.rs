@@ -10,7 +10,7 @@ use tracing::{debug, info, warn};
 use super::Clock;
 use super::registration::Registration;
 use super::session::LiveSession;
-use super::tree::decode;
+use super::tree::decode_expanded;
 use super::writer::{Outcome, Writer};
 use mysql_ha_core::lease::{
     Commit, Connection, Event, Keeper, LeaseNode, Operation, ReadResult, Renew, Renewal, Step, Wanted, writes_lease,
@@ -138,7 +138,7 @@ impl LeaseKeeper {
     async fn read(&self, live: &LiveSession) -> ReadResult {
         let node = live.read_back(&self.writer.tree.node(&Path::Lease)).await?;
         Ok(node.map(|(bytes, stat)| LeaseNode {
-            record: decode(&bytes),
+            record: decode_expanded(&bytes, &self.writer.snapshot()),
             version: stat.version,
         }))
     }

@@ -1,22 +1,29 @@
 //! Executes the core's [`Write`] as one ZooKeeper transaction.
 
+use std::sync::Arc;
+
+use tokio::sync::watch;
 use tracing::{debug, warn};
 use zookeeper_client::{Acls, CreateMode, Error, MultiWriteError, MultiWriteResult, MultiWriter};
 
 use super::acl::{Policy, Writers};
-use super::encoding::encode;
+use super::encoding::{encode, encode_abbreviated};
 use super::session::{Auth, CallError, LiveSession, SessionHandle};
 use super::tree::Tree;
 pub use mysql_ha_core::lease::{Outcome, Refusal};
 use mysql_ha_core::model::action::{Op, Path, Write};
 use mysql_ha_core::model::message::Message;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::records::gtid_base;
 
 /// Writes to one cluster's tree; cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Writer {
     pub(super) session_handle: SessionHandle,
     pub(super) tree: Tree,
-    pub(super) policy: std::sync::Arc<Policy>,
+    pub(super) policy: Arc<Policy>,
+    /// See [`Writer::abbreviating`].
+    snapshots: watch::Receiver<Arc<ClusterSnapshot>>,
 }
 
 impl Writer {
@@ -25,7 +32,19 @@ impl Writer {
             session_handle: session_handle.clone(),
             policy: Policy::new(session_handle).into(),
             tree,
+            snapshots: watch::channel(Arc::default()).1,
         }
+    }
+
+    /// Makes this writer abbreviate long GTID sets with the base in the latest of `snapshots`.
+    #[must_use]
+    pub fn abbreviating(self, snapshots: watch::Receiver<Arc<ClusterSnapshot>>) -> Self {
+        Writer { snapshots, ..self }
+    }
+
+    /// Returns the latest snapshot of an [abbreviating](Self::abbreviating) writer, or else an empty one.
+    pub(super) fn snapshot(&self) -> Arc<ClusterSnapshot> {
+        self.snapshots.borrow().clone()
     }
 
     /// Replaces the identities that the session presents and that ACLs name. The connection stays open.
@@ -171,7 +190,13 @@ impl Writer {
         let node = self.tree.node(op.path());
         match op {
             Op::Check(_, version) => transaction.add_check_version(&node, *version),
-            Op::Set(_, record, version) => transaction.add_set_data(&node, &encode(record), Some(*version)),
+            Op::Set(_, record, version) => {
+                let bytes = match gtid_base::for_writing(&self.snapshot()) {
+                    Some(base) => encode_abbreviated(record, base),
+                    None => encode(record),
+                };
+                transaction.add_set_data(&node, &bytes, Some(*version))
+            }
             Op::Delete(_, version) => transaction.add_delete(&node, Some(*version)),
             Op::Create(path, record) => {
                 let acl = self.policy.acl(&node, &self.tree, writers);
@@ -250,8 +275,12 @@ fn create_mode(path: &Path) -> CreateMode {
         Path::Master | Path::Agent(_) | Path::Lock(_) => CreateMode::Ephemeral,
         Path::NewLock => CreateMode::EphemeralSequential,
         Path::NewIncident => CreateMode::PersistentSequential,
-        Path::Topology | Path::Lease | Path::History(_) | Path::Switchover | Path::Pause | Path::Maintenance => {
-            CreateMode::Persistent
-        }
+        Path::Topology
+        | Path::Lease
+        | Path::GtidBase
+        | Path::History(_)
+        | Path::Switchover
+        | Path::Pause
+        | Path::Maintenance => CreateMode::Persistent,
     }
 }

@@ -25,6 +25,7 @@ use crate::zookeeper::writer::Writer;
 use mysql_ha_core::model::action::Write;
 use mysql_ha_core::model::records::{HistoryRecord, Mode};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::records::gtid_base;
 
 /// Number of role changes served, as in `history`.
 const HISTORY_LENGTH: usize = 20;
@@ -64,6 +65,7 @@ impl Coordination {
         let keep_session = true;
         let session_handle = connect(config, keep_session);
         let (viewer, writer) = open_tree(config, &session_handle);
+        let writer = writer.abbreviating(viewer.view());
 
         let registration =
             Arc::new(Registration::new(writer.clone(), config.name.clone(), clock::now).after(predecessor));
@@ -100,6 +102,7 @@ impl Coordination {
 
         if config.failover.mode != Mode::Observe {
             tokio::spawn(prune(session_handle.clone(), writer.clone()));
+            tokio::spawn(maintain_gtid_base(writer.clone(), viewer.view()));
             if config.zookeeper.auth().is_some() {
                 tokio::spawn(super::acl::maintain(config.name.clone(), writer.clone(), viewer.view()));
             }
@@ -129,6 +132,19 @@ pub(crate) fn open_tree(config: &Config, session_handle: &SessionHandle) -> (Vie
     let viewer = watch_cluster(session_handle, tree.clone(), clock::now);
     let writer = Writer::new(session_handle, tree);
     (viewer, writer)
+}
+
+/// Stores a new GTID base whenever one is due. A failed write only leaves the records long, and is tried again.
+async fn maintain_gtid_base(writer: Writer, snapshots: watch::Receiver<Arc<ClusterSnapshot>>) {
+    const INTERVAL: Duration = Duration::from_secs(1);
+
+    loop {
+        sleep(INTERVAL).await;
+        let snapshot = snapshots.borrow().clone();
+        if let Some(write) = gtid_base::replacement(&snapshot) {
+            writer.commit(&write).await;
+        }
+    }
 }
 
 /// Starts connecting to the configured ensemble in the background. Set `keep_session` if the session must outlive

@@ -23,4 +23,6 @@ pub mod unit;
 pub mod view;
 pub mod voting;
 
-pub use mysql_ha_topology::model::{gtid, lifecycle, link, message, reason, records, snapshot, time, unverified};
+pub use mysql_ha_topology::model::{
+    gtid, gtid_base, lifecycle, link, message, reason, records, snapshot, time, unverified,
+};

@@ -1,4 +1,5 @@
 //! Builds the next `topology`, `master` and `lease` records.
 
+pub mod gtid_base;
 pub(super) mod ownership;
 pub mod topology;

@@ -125,6 +125,12 @@ impl GtidSet {
             .fold(0, u64::saturating_add)
     }
 
+    /// Returns the number of intervals, which determines the length of the text.
+    #[must_use]
+    pub fn interval_count(&self) -> usize {
+        self.origins.values().map(Vec::len).sum()
+    }
+
     /// Iterates over the individual GTIDs, formatted for `gtid_next`.
     pub fn each(&self) -> impl Iterator<Item = String> {
         self.origins.iter().flat_map(|(origin, intervals)| {

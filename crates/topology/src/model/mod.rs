@@ -1,6 +1,7 @@
 //! The data that agents and clients share. It uses no clock, I/O, async or logging.
 
 pub mod gtid;
+pub mod gtid_base;
 pub mod lifecycle;
 pub mod link;
 pub mod message;

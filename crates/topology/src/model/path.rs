@@ -24,6 +24,8 @@ pub enum Path {
     Master,
     /// `lease`
     Lease,
+    /// `gtid_base`
+    GtidBase,
     /// `agents/<name>`, ephemeral
     Agent(String),
     /// `election/lock-<sequence>`
@@ -49,6 +51,7 @@ impl fmt::Display for Path {
             Path::Topology => write!(f, "topology"),
             Path::Master => write!(f, "master"),
             Path::Lease => write!(f, "lease"),
+            Path::GtidBase => write!(f, "gtid_base"),
             Path::Agent(name) => write!(f, "{AGENTS}/{name}"),
             Path::Lock(sequence) => write!(f, "{LOCK_PREFIX}{sequence:010}"),
             Path::NewLock => write!(f, "{LOCK_PREFIX}"),

@@ -1,8 +1,10 @@
 //! The cluster's ZooKeeper nodes, as last read.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use super::gtid_base::GtidBases;
 use super::message::Message;
 use super::records::{AgentRecord, Lease, Maintenance, Master, Pause, Restore, SwitchoverRequest, Topology, Vote};
 use super::time::Moment;
@@ -22,6 +24,10 @@ pub struct ClusterSnapshot {
     pub master: Node<Master>,
     /// `lease`.
     pub lease: Node<Lease>,
+    /// `gtid_base`. The sets in the other records are already expanded with it.
+    pub gtid_base: Node<Arc<GtidBases>>,
+    /// The last record of a `gtid_base` that was deleted or damaged. Other records may still refer to it.
+    pub lost_gtid_base: Option<Arc<GtidBases>>,
     /// `agents/*` by name.
     pub agents: BTreeMap<String, Versioned<AgentRecord>>,
     /// The `agents/*` that hold no valid record, with the reason. Decisions treat these agents as absent.
@@ -50,6 +56,11 @@ impl ClusterSnapshot {
     #[must_use]
     pub fn last_topology(&self) -> Option<&Topology> {
         self.topology.record().or(self.lost_topology.as_ref())
+    }
+
+    /// Returns the record of `gtid_base`, and then a lost one.
+    pub fn known_gtid_bases(&self) -> impl Iterator<Item = &Arc<GtidBases>> {
+        self.gtid_base.record().into_iter().chain(&self.lost_gtid_base)
     }
 
     /// Returns how long the session has been disconnected, or `None` if it is connected.

@@ -1,12 +1,14 @@
-//! Applies read results for the nodes that clients may read: `topology` and `agents/*`.
+//! Applies read results for the nodes that clients may read: `topology`, `gtid_base` and `agents/*`.
 
-use serde::de::DeserializeOwned;
+use std::sync::Arc;
+
 use tracing::warn;
 use zookeeper_client::Stat;
 
-use super::tree::{Tree, decode};
+use super::tree::{Tree, decode, decode_expanded};
 use crate::model::message::Message;
 use crate::model::path::Path;
+use crate::model::records::AgentRecord;
 use crate::model::snapshot::{ClusterSnapshot, Node, Versioned};
 use crate::model::time::Moment;
 
@@ -29,11 +31,20 @@ pub fn apply_published(snapshot: &mut ClusterSnapshot, tree: &Tree, path: &Path,
             };
             update_node(&mut snapshot.topology, answer, now, |bytes| tree.topology(bytes));
         }
+        Path::GtidBase => {
+            let last = snapshot.known_gtid_bases().next().cloned();
+            update_node(&mut snapshot.gtid_base, answer, now, |bytes| {
+                decode(bytes).map(Arc::new)
+            });
+            if snapshot.gtid_base.record().is_none() {
+                snapshot.lost_gtid_base = last;
+            }
+        }
         Path::Agent(name) => {
             let previous = snapshot.agents.remove(name);
             snapshot.unreadable_agents.remove(name);
 
-            match decode_child(previous, path, answer, now) {
+            match decode_agent(snapshot, previous, path, answer, now) {
                 Node::Present(agent) => {
                     snapshot.agents.insert(name.clone(), agent);
                 }
@@ -71,14 +82,15 @@ pub fn update_node<T>(
 }
 
 /// Returns the node that `answer` describes, and logs a warning if its record cannot be read.
-fn decode_child<T: DeserializeOwned>(
-    previous: Option<Versioned<T>>,
+fn decode_agent(
+    snapshot: &ClusterSnapshot,
+    previous: Option<Versioned<AgentRecord>>,
     path: &Path,
     answer: &Answer,
     now: Moment,
-) -> Node<T> {
+) -> Node<AgentRecord> {
     let mut node = previous.map_or(Node::Absent, Node::Present);
-    update_node(&mut node, answer, now, decode);
+    update_node(&mut node, answer, now, |bytes| decode_expanded(bytes, snapshot));
 
     if matches!(answer, Answer::Denied) {
         let message = Message::new("ignoring a record: permission denied").with_hint("check zookeeper.auth");

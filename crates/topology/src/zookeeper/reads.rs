@@ -20,11 +20,23 @@ pub(super) struct Reads<'a> {
     tree: &'a Tree,
     limit: Duration,
     queue: VecDeque<Pending<'a>>,
+    /// The latest read of `gtid_base`. It goes before the queue, because a read that was sent earlier can already
+    /// return a record that refers to a new base. ZooKeeper delivers the base's event before that response.
+    gtid_base: Option<Pending<'a>>,
 }
 
 struct Pending<'a> {
     answer: Pin<Box<dyn Future<Output = Result<Answered, Error>> + Send + 'a>>,
     deadline: Instant,
+}
+
+impl<'a> Pending<'a> {
+    fn new(answer: impl Future<Output = Result<Answered, Error>> + Send + 'a, limit: Duration) -> Self {
+        Self {
+            answer: Box::pin(answer),
+            deadline: Instant::now() + limit,
+        }
+    }
 }
 
 /// The result of the oldest queued request.
@@ -54,14 +66,12 @@ impl<'a> Reads<'a> {
             tree,
             limit,
             queue: VecDeque::new(),
+            gtid_base: None,
         }
     }
 
     fn enqueue(&mut self, answer: impl Future<Output = Result<Answered, Error>> + Send + 'a) {
-        self.queue.push_back(Pending {
-            answer: Box::pin(answer),
-            deadline: Instant::now() + self.limit,
-        });
+        self.queue.push_back(Pending::new(answer, self.limit));
     }
 
     /// Reads one node, or all [`ROLES`] if it is one of them. The crate sends the request before it is awaited.
@@ -71,10 +81,17 @@ impl<'a> Reads<'a> {
         }
 
         let request = self.client.get_data(&self.tree.node(&path));
-        self.enqueue(async move {
+        let is_gtid_base = path == Path::GtidBase;
+        let read = async move {
             let answer = answer(request.await)?;
             Ok(Answered::Nodes(vec![(path, answer)]))
-        });
+        };
+
+        if is_gtid_base {
+            self.gtid_base = Some(Pending::new(read, self.limit));
+        } else {
+            self.enqueue(read);
+        }
     }
 
     /// Reads all [`ROLES`] in one request.
@@ -101,6 +118,7 @@ impl<'a> Reads<'a> {
     /// [`Reads::end_full_read`].
     pub(super) fn all(&mut self, reply: Option<oneshot::Sender<()>>) {
         self.synced_roles();
+        self.node(Path::GtidBase);
         self.node(Path::Pause);
         self.node(Path::Maintenance);
 
@@ -175,7 +193,8 @@ impl<'a> Reads<'a> {
         }
 
         if let Some(path) = self.tree.path(&event.path) {
-            if event.event_type == EventType::NodeDeleted && !ROLES.contains(&path) {
+            let is_read_in_order = !ROLES.contains(&path) && path != Path::GtidBase;
+            if event.event_type == EventType::NodeDeleted && is_read_in_order {
                 // No read is needed. Queue the deletion, because an older response may still be pending.
                 self.enqueue(ready(Ok(Answered::Nodes(vec![(path, Answer::Absent)]))));
             } else {
@@ -187,7 +206,7 @@ impl<'a> Reads<'a> {
 
     /// Returns the next response. Waits forever if the queue is empty. Cancel safe.
     pub(super) async fn next(&mut self) -> Result<Answered, CallError> {
-        let Some(front) = self.queue.front_mut() else {
+        let Some(front) = self.gtid_base.as_mut().or(self.queue.front_mut()) else {
             return pending().await;
         };
 
@@ -195,7 +214,9 @@ impl<'a> Reads<'a> {
             Ok(answered) => answered.map_err(CallError::Zookeeper),
             Err(_) => Err(CallError::TimedOut(self.limit)),
         };
-        self.queue.pop_front();
+        if self.gtid_base.take().is_none() {
+            self.queue.pop_front();
+        }
         answered
     }
 }

@@ -3,10 +3,12 @@
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use crate::model::gtid_base::{Abbreviable, Abbreviation};
 use crate::model::message::Message;
 pub use crate::model::path::{AGENTS, ELECTION, HISTORY, INCIDENTS};
 use crate::model::path::{CONTROL, LOCK_PREFIX, Path};
 use crate::model::records::Topology;
+use crate::model::snapshot::ClusterSnapshot;
 
 /// The length to which [`excerpt`] shortens a text.
 const MAX_EXCERPT_CHARS: usize = 300;
@@ -54,6 +56,7 @@ impl Tree {
             "topology" => Some(Path::Topology),
             "master" => Some(Path::Master),
             "lease" => Some(Path::Lease),
+            "gtid_base" => Some(Path::GtidBase),
             "control/switchover" => Some(Path::Switchover),
             "control/pause" => Some(Path::Pause),
             "control/maintenance" => Some(Path::Maintenance),
@@ -137,6 +140,36 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Message> {
     })
 }
 
+/// Parses a record, and expands its abbreviated GTID sets with a base from `snapshot`.
+///
+/// # Errors
+/// Those of [`decode`], or the record refers to an unknown base.
+pub fn decode_expanded<T: DeserializeOwned + Abbreviable>(
+    bytes: &[u8],
+    snapshot: &ClusterSnapshot,
+) -> Result<T, Message> {
+    #[derive(Deserialize)]
+    struct Stored {
+        gtid_base: Option<Abbreviation>,
+    }
+
+    let mut record = decode(bytes)?;
+    let Some(abbreviation) = decode::<Stored>(bytes)?.gtid_base else {
+        return Ok(record);
+    };
+    let Some(base) = snapshot
+        .known_gtid_bases()
+        .find_map(|bases| bases.find(&abbreviation.id))
+    else {
+        return Err(Message::new(
+            "the gtid_base znode lacks the GTIDs that this record refers to",
+        ));
+    };
+
+    base.expand(&mut record, &abbreviation);
+    Ok(record)
+}
+
 /// Shortens text that quotes a node. Agents log and publish the error, and ZooKeeper closes a connection that writes
 /// more than 1 MB.
 fn excerpt(text: &str) -> String {
@@ -209,6 +242,7 @@ mod tests {
             Path::Topology,
             Path::Master,
             Path::Lease,
+            Path::GtidBase,
             Path::Agent("db1".into()),
             Path::Lock(17),
             Path::History(7),

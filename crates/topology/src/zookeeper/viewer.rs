@@ -65,7 +65,7 @@ impl Viewer {
         Self::spawn(session_handle, tree, clock, Extent::Topology, apply_published)
     }
 
-    /// Watches `topology` and `agents`. The other nodes stay empty.
+    /// Watches `topology`, `gtid_base` and `agents`. The other nodes stay empty.
     pub fn of_published(session_handle: &SessionHandle, tree: Tree, clock: Clock) -> Viewer {
         Self::spawn(session_handle, tree, clock, Extent::Published, apply_published)
     }
@@ -261,7 +261,7 @@ impl Task {
         }
 
         match self.tree.path(node) {
-            None | Some(Path::Topology | Path::Agent(_)) => false,
+            None | Some(Path::Topology | Path::GtidBase | Path::Agent(_)) => false,
             Some(_) => true,
         }
     }
@@ -279,6 +279,11 @@ impl Task {
             Answered::Nodes(nodes) => {
                 for (path, answer) in nodes {
                     (self.update)(&mut self.snapshot, &self.tree, &path, &answer, (self.clock)());
+
+                    // The repair of an ACL fires no watch, and the base may not be written again for years.
+                    if matches!(path, Path::Agent(_)) && self.snapshot.gtid_base.is_unreadable() {
+                        reads.node(Path::GtidBase);
+                    }
                 }
 
                 // Do not publish a partly loaded snapshot.

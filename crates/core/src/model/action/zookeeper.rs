@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use mysql_ha_topology::model::path::Path;
 use serde::Serialize;
 
+use crate::model::gtid_base::GtidBases;
 use crate::model::records::{
     AgentRecord, HistoryRecord, Incident, Lease, Maintenance, Master, Pause, SwitchoverRequest, Topology, Vote,
 };
@@ -51,6 +52,8 @@ pub enum Purpose {
     Incident,
     /// Record a completed role change.
     History,
+    /// Store a new base for abbreviated GTID sets.
+    GtidBase,
 }
 
 impl Purpose {
@@ -73,6 +76,7 @@ impl Purpose {
             Self::Maintenance => "end maintenance",
             Self::Incident => "record incident",
             Self::History => "record role change",
+            Self::GtidBase => "store GTID base",
         }
     }
 }
@@ -125,6 +129,8 @@ pub enum Record {
     Master(Master),
     /// `lease`
     Lease(Lease),
+    /// `gtid_base`
+    GtidBase(GtidBases),
     /// `agents/<name>`
     Agent(Box<AgentRecord>),
     /// `election/lock-…`

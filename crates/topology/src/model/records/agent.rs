@@ -126,7 +126,7 @@ pub struct AgentRecord {
 }
 
 impl AgentRecord {
-    /// An agent of this format understands [`Self::idle`].
+    /// An agent of this format understands [`Self::idle`] and abbreviated GTID sets.
     pub const FORMAT: u32 = 1;
 
     /// Returns the time after which the next record is due.
