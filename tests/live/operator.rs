@@ -250,7 +250,7 @@ fn cooldown_delays_the_second_failover() {
         at_rest(cluster, &second).await;
         next_heartbeat(cluster.host(&second)).await;
         let paused = bed.writer.pause_between_writes().await;
-        cluster.kill_host(&second);
+        cluster.host(&second).kill(Kind::Mysqld);
         drop(paused);
         cluster
             .wait_for_topology("the topology has no primary", LIMIT, |topology| {
@@ -267,6 +267,30 @@ fn cooldown_delays_the_second_failover() {
         assert!(io_runs(cluster, "db1").await, "a replica's IO thread is still stopped");
         let third = bed.failed_over_from(&second).await;
         assert_ne!(third, second);
+        bed.end().await;
+    });
+}
+
+/// The cooldown outlasts the test, so no failover can have waited for it.
+#[test]
+#[ignore = "needs servers"]
+fn dead_hosts_are_replaced_during_the_cooldown_once_all_members_are_back() {
+    run("cooldown-host", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone().set("*", "failover.cooldown", "1h")).await;
+        let cluster = &bed.cluster;
+
+        let mut primary = "db1".to_owned();
+        for _ in 0..3 {
+            next_heartbeat(cluster.host(&primary)).await;
+            let paused = bed.writer.pause_between_writes().await;
+            cluster.kill_host(&primary);
+            drop(paused);
+
+            let successor = bed.failed_over_from(&primary).await;
+            cluster.start_host(&primary, true).await;
+            at_rest(cluster, &successor).await;
+            primary = successor;
+        }
         bed.end().await;
     });
 }

@@ -275,6 +275,7 @@ pub fn topology(epoch: u64) -> Record {
         handover: None,
         forced: None,
         kept_since: None,
+        recovered: false,
         forgotten: None,
         filters: Vec::new(),
         draining: false,

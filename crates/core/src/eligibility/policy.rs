@@ -15,6 +15,7 @@
 //! **The cooldown** starts when this agent first sees the epoch become writable. It uses the monotonic clock, because
 //! wall times such as `topology.since` can jump. The start is persisted in `state_dir` for the current boot. If it is
 //! lost, the agent starts counting again, so it may wait up to one cooldown too long but never too short.
+//! Once all members have been back, it no longer applies to a primary that is gone ([`is_cooldown_waived`]).
 //!
 //! **A pause** takes effect once the primary's *lease* records it. That lease lasts as long as the pause (`ttl_ms`), so
 //! missed renewals and expired sessions cause neither a fence nor an election. Edge cases:
@@ -192,7 +193,9 @@ pub(crate) fn promotion_blocker(ctx: &Context<'_>, epochs: &Epochs) -> Option<Bl
         let why = Message::new("failover.mode is manual").with_hint("mysql-ha-agent promote NAME");
         return Some((Reason::NotAutomatic, why));
     }
-    if let Some(left) = cooldown_left(ctx, epochs) {
+    if let Some(left) = cooldown_left(ctx, epochs)
+        && !is_cooldown_waived(ctx)
+    {
         let why = Message::new(describe_cooldown(left)).with_hint("run 'promote NAME' to skip the wait");
         return Some((Reason::NotAutomatic, why));
     }
@@ -245,6 +248,32 @@ pub(crate) fn cooldown_left(ctx: &Context<'_>, epochs: &Epochs) -> Option<Durati
         return None;
     }
     Some(ends_at.until(ctx.now))
+}
+
+/// Returns whether a primary that has failed, or is suspected, may be replaced during the cooldown: all members have
+/// been back since the last failover, and its agent is gone too (`docs/reference/failure-modes.md#cooldown`).
+pub(crate) fn is_cooldown_waived(ctx: &Context<'_>) -> bool {
+    let Some(topology) = ctx.view.snapshot.topology.record() else {
+        return false;
+    };
+    if !topology.recovered {
+        return false;
+    }
+
+    let is_registered = ctx.last_writer().is_some_and(|name| ctx.agent(name).is_some());
+    if topology.primary.is_some() || topology.reason == Reason::AgentLost {
+        // A dead host's record lasts as long as its `master`. A record without `master` is that of a live agent.
+        return !is_registered || ctx.view.snapshot.master.present().is_some();
+    }
+    if topology.reason == Reason::FastTakeover {
+        return true;
+    }
+
+    // The agent gave up the role itself, which may have been the last act of a dying host. Allow for its restart.
+    let had_time_to_restart = ctx
+        .lease_node()
+        .is_some_and(|lease| ctx.now >= lease.first_seen + Duration::from_millis(lease.record.ttl_ms));
+    !is_registered && had_time_to_restart
 }
 
 /// Records when this agent first sees that an epoch has enabled writes.

@@ -43,7 +43,7 @@ pub(super) fn describe(
     let text = match readiness {
         Readiness::Ready => return describe_ready(ctx, lost),
         Readiness::NoQuorum => return describe_no_quorum(ctx),
-        Readiness::Cooldown => return policy::describe_cooldown(cooldown.unwrap_or_default()).into(),
+        Readiness::Cooldown => return describe_cooldown(ctx, cooldown.unwrap_or_default()),
         Readiness::LoginRefused | Readiness::Unproven | Readiness::WouldBlock | Readiness::AwaitingStandby => {
             return missing_proof(ctx).map(|missing| missing.why).unwrap_or_default();
         }
@@ -62,6 +62,15 @@ pub(super) fn describe(
         Readiness::NotAutomatic => "no candidate has failover.mode set to automatic",
         Readiness::TooFarBehind => "every candidate lags by more than failover.max_lag",
     };
+    Message::new(text)
+}
+
+/// Says how long the cooldown lasts, and whether it still applies to a dead host.
+fn describe_cooldown(ctx: &Context<'_>, left: Duration) -> Message {
+    let text = policy::describe_cooldown(left);
+    if ctx.topology().is_some_and(|topology| topology.record.recovered) {
+        return format!("{text}, but does not delay the replacement of a dead host").into();
+    }
     Message::new(text)
 }
 

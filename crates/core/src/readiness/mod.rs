@@ -24,6 +24,7 @@ use self::estimates::applier_backlog;
 use self::explanation::{describe, explain};
 use self::members::automatic_candidates;
 use crate::context::Context;
+use crate::eligibility::policy;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::HistoryRecord;
@@ -39,6 +40,8 @@ pub fn forecast(ctx: &Context<'_>, cooldown: Option<Duration>) -> Forecast {
 
 /// Returns the [`forecast`] for the local primary after it has crashed. `prestart` waits for an expected failover.
 pub fn forecast_after_crash(ctx: &Context<'_>, ages: &Ages, newest: Option<&HistoryRecord>) -> Forecast {
+    let is_cooldown_waived = policy::is_cooldown_waived(ctx);
+
     let mut view = ctx.view.clone();
     // Agents clear the primary before they vote. The forecast needs the state before that.
     if let Node::Present(topology) = &mut view.snapshot.topology
@@ -52,7 +55,11 @@ pub fn forecast_after_crash(ctx: &Context<'_>, ages: &Ages, newest: Option<&Hist
         view: &view,
         now: ctx.now,
     };
-    let cooldown = estimate_cooldown(ctx, ages, newest);
+    let cooldown = if is_cooldown_waived {
+        None
+    } else {
+        estimate_cooldown(ctx, ages, newest)
+    };
     explain(ctx, election(ctx, cooldown.is_some()), cooldown)
 }
 

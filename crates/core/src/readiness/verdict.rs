@@ -33,7 +33,7 @@ pub enum Readiness {
     TooFarBehind,
     /// `lossless`: too few members of the sync set could vote.
     NoQuorum,
-    /// `failover.cooldown` would delay the failover.
+    /// `failover.cooldown` would delay the failover, at least if only mysqld fails.
     Cooldown,
     /// A candidate refuses the logins that it needs in order to commit.
     LoginRefused,

@@ -181,6 +181,7 @@ mod tests {
             handover: None,
             forced: None,
             kept_since: Some(5),
+            recovered: false,
             forgotten: None,
             filters: Vec::new(),
             detached: Default::default(),

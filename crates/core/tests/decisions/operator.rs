@@ -816,6 +816,43 @@ fn cooldown_reports_its_remaining_time_and_expires() {
 }
 
 #[test]
+fn cooldown_is_waived_only_for_a_dead_host_in_a_recovered_cluster() {
+    let without_agent = |world: World| {
+        world.with(|w| {
+            w.view.snapshot.agents.remove("db1");
+        })
+    };
+    let crashed = |ago| vacant().with(|w| age_lease(w, ago));
+    let deposed = lost().with(|w| w.topology().reason = Reason::FastTakeover);
+    let hung = crashed(T).with(|w| w.topology().reason = Reason::MysqlSilent);
+
+    for (what, mut world, recovered, expected) in [
+        ("dead host", without_agent(lost()), true, Rule::Vote),
+        (
+            "a member is missing",
+            without_agent(lost()),
+            false,
+            Rule::AwaitPermission,
+        ),
+        ("the agent is back", lost(), true, Rule::AwaitPermission),
+        ("deposed", deposed, true, Rule::Vote),
+        ("crash", crashed(T), true, Rule::AwaitPermission),
+        ("hang", hung, true, Rule::AwaitPermission),
+        (
+            "crash, then an agent restart",
+            without_agent(crashed(T / 2)),
+            true,
+            Rule::AwaitPermission,
+        ),
+        ("crash, then a dead host", without_agent(crashed(T)), true, Rule::Vote),
+    ] {
+        failover_seen(&mut world, Duration::from_secs(20));
+        world.topology().recovered = recovered;
+        assert_eq!(world.step().rule, expected, "{what}");
+    }
+}
+
+#[test]
 fn only_failovers_to_another_server_count() {
     for (reason, primary_before, counts) in [
         (Reason::MysqlDown, "db3", true),

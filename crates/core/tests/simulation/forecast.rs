@@ -102,8 +102,9 @@ impl World {
         panic!("the topology keeps changing");
     }
 
-    /// Returns the forecast as `status` computes it: from ZooKeeper alone.
-    fn forecast(&self) -> Forecast {
+    /// Returns the forecast as `status` computes it: from ZooKeeper alone. If its text exempts `failure` from the
+    /// cooldown, returns the forecast without the cooldown.
+    fn forecast(&self, failure: Failure) -> Forecast {
         let now = Moment(0);
         let session = Session::Connected {
             since: now,
@@ -126,7 +127,11 @@ impl World {
             between: |_, _| Some(Duration::ZERO),
             fresh_within: GRANTED,
         };
-        readiness::forecast(&ctx, readiness::estimate_cooldown(&ctx, &ages, None))
+        let forecast = readiness::forecast(&ctx, readiness::estimate_cooldown(&ctx, &ages, None));
+        if failure == Failure::Host && forecast.text.text().contains("replacement of a dead host") {
+            return readiness::forecast(&ctx, None);
+        }
+        forecast
     }
 
     /// Kills the primary for good, and returns the server that replaces it, if any.
@@ -148,7 +153,7 @@ impl World {
     /// Fails the settled primary, compares the outcome with the forecast, and returns the forecast's reason.
     fn check_forecast(&mut self, failure: Failure) -> &'static str {
         self.settle();
-        let forecast = self.forecast();
+        let forecast = self.forecast(failure);
         let successor = self.fail_primary(failure);
         assert_eq!(
             successor.is_some(),
@@ -245,6 +250,41 @@ fn failover_happens_exactly_when_it_is_forecast() {
         varied || seeds.end - seeds.start < SEEDS,
         "the seeds cover only {reasons:?}"
     );
+}
+
+#[test]
+fn cooldown_delays_a_dead_host_only_until_all_members_have_been_back() {
+    let after_failover = |script: fn(&mut World) -> &'static str| {
+        let plan = Plan {
+            cooldown: COOLDOWN,
+            ..Plan::three_hosts(DurabilityMode::Async)
+        };
+        traced(0, plan, |w| {
+            w.start_cluster();
+            // Otherwise the old primary would return with errant transactions.
+            w.run_until("the replicas have caught up", |w| {
+                let written = w.servers[0].log.len();
+                w.servers.iter().all(|server| server.log.len() == written)
+            });
+            w.fail_primary(Failure::Mysqld).expect("the first failover");
+            script(w)
+        })
+    };
+
+    assert_eq!(after_failover(|w| w.check_forecast(Failure::Host)), Some("cooldown"));
+
+    let crash = after_failover(|w| {
+        w.recover();
+        w.check_forecast(Failure::Mysqld)
+    });
+    assert_eq!(crash, Some("cooldown"));
+
+    let two_dead_hosts = after_failover(|w| {
+        w.recover();
+        assert_eq!(w.check_forecast(Failure::Host), "ready");
+        w.check_forecast(Failure::Host)
+    });
+    assert_eq!(two_dead_hosts, Some("cooldown"));
 }
 
 /// The lagging candidate fetches from the other replica before its lag is judged.

@@ -176,12 +176,20 @@ pub(crate) fn published(topology: &Topology, ctx: &Context<'_>) -> Topology {
     next.last_writer = next.primary.clone();
     next.since = ctx.view.wall.clone();
     next.members = current_members(topology, ctx, &BTreeSet::new());
+    next.recovered = is_whole_after_failover(&next);
 
     // Keep the inherited sync set. Any other replica is recorded before it may acknowledge.
     next.durability.forget(ctx.me());
     next.durability.retiring.clear();
     record_incarnations(&mut next.durability, ctx);
     next
+}
+
+/// Returns whether the last role change was a failover, and all members are in service. Non-sync replicas and members
+/// in maintenance do not count, because a failover does not need them.
+fn is_whole_after_failover(topology: &Topology) -> bool {
+    let mut members = topology.members.values();
+    topology.reason.is_failover() && members.all(|member| member.non_sync || member.state != MemberState::Na)
 }
 
 /// Returns the topology with the primary's current view of the members, or `None` if nothing changed.
@@ -203,6 +211,7 @@ pub(crate) fn members_changed(
 
     let unreported = briefly_unreported(topology, ctx, unreported_since);
     next.members = current_members(topology, ctx, &unreported);
+    next.recovered |= is_whole_after_failover(&next);
     next.filters = filters::to_record(&next, ctx);
 
     if next.durability.has_sync_set() {

@@ -49,6 +49,10 @@ pub struct Topology {
     /// promotion was in `async` mode or was forced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept_since: Option<u64>,
+    /// All members have been back since the failover to the last published primary. `failover.cooldown` then does not
+    /// delay the replacement of a dead host.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub recovered: bool,
     /// A switchover is imminent. The primary is still writable, but clients should drain and wait for the next one.
     #[serde(rename = "closing", default, skip_serializing_if = "is_false")]
     pub draining: bool,
@@ -141,6 +145,7 @@ impl Topology {
             handover: None,
             forced: None,
             kept_since: None,
+            recovered: false,
             forgotten: None,
             draining: false,
             lost: GtidSet::new(),
