@@ -16,6 +16,7 @@ pub mod certificates;
 mod checks;
 mod cluster;
 pub mod containers;
+pub mod cost;
 pub mod dns;
 pub mod doc_blocks;
 pub mod ensemble;
