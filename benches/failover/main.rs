@@ -14,7 +14,7 @@
 //!
 //! Timings are not asserted. Each run reports lost acknowledged writes and overlapping writers. Both must be 0.
 //!
-//! [`compare`] has its own cases and client.
+//! [`compare`] has its own cases and client. `tests/run bench` runs it.
 
 mod backlog;
 mod cases;
@@ -33,9 +33,9 @@ use compare::{Comparison, Plan};
 /// Measures failover time on real servers.
 #[derive(Parser)]
 struct Options {
-    /// Runs of each case.
-    #[arg(long, default_value_t = 10)]
-    runs: u32,
+    /// Runs of each case. The default is 10. With `--compare`, it depends on the case.
+    #[arg(long)]
+    runs: Option<u32>,
     /// Run only this case.
     #[arg(long, value_enum)]
     only: Option<Case>,
@@ -64,8 +64,10 @@ fn main() -> ExitCode {
         }
         .measure();
     }
+
+    let run_count = options.runs.unwrap_or(10);
     if options.backlog {
-        backlog::measure(options.runs);
+        backlog::measure(run_count);
         return ExitCode::SUCCESS;
     }
     support::run("bench", async |sandbox| {
@@ -80,9 +82,9 @@ fn main() -> ExitCode {
             .filter(|case| options.only.is_none_or(|only| only == *case))
         {
             let mut runs = Vec::new();
-            for number in 1..=options.runs {
+            for number in 1..=run_count {
                 let run = bench.run(case).await;
-                eprintln!("{case}, run {number} of {}: {run}", options.runs);
+                eprintln!("{case}, run {number} of {run_count}: {run}");
                 runs.push(run);
             }
             table::print_case(case, &runs);

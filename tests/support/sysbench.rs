@@ -22,9 +22,24 @@ pub fn run(primary: &Host, test: &str) {
     execute(primary, test, "run");
 }
 
-fn execute(host: &Host, test: &str, command: &str) {
+/// Runs a test to its end, and returns each transaction's latency in ms, within 2%.
+pub fn latencies(primary: &Host, test: &str) -> Vec<f64> {
+    let report = execute(primary, &format!("{test} --histogram=on"), "run");
+
+    // A line of the histogram is "0.511 |****      27".
+    let mut latencies = Vec::new();
+    for (latency, bar) in report.lines().filter_map(|line| line.split_once('|')) {
+        let latency: f64 = latency.trim().parse().expect("a latency is a number");
+        let count: usize = bar.trim_matches(['*', ' ']).parse().expect("a count is a number");
+        latencies.extend(std::iter::repeat_n(latency, count));
+    }
+    assert!(!latencies.is_empty(), "sysbench printed no histogram: {report}");
+    latencies
+}
+
+fn execute(host: &Host, test: &str, command: &str) -> String {
     let line = format!("sysbench {test} {} {command}", common_options(host));
-    tokio::task::block_in_place(|| host.run(&["sh", "-c", &line]));
+    tokio::task::block_in_place(|| host.run(&["sh", "-c", &line]))
 }
 
 /// Starts a test such as `oltp_read_write --threads=8`. sysbench exits when it loses a connection.

@@ -2,132 +2,218 @@
 
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
+use serde_json::Value;
+use support::cost::add_large_gtid_set;
 use support::statistics::percentile;
-use support::test_bed::{LIMIT, at_rest, lossless, steady_state_published};
+use support::test_bed::{LIMIT, at_rest, steady_state_published};
 use support::{
     Cluster, ClusterOptions, Follow, Kind, Outcome, Program, Sandbox, Writer, WriterOptions, Written, missing, sysbench,
 };
 
-use super::{Case, Plan, System, group};
+use super::case::{Case, System};
+use super::core_dump::CoreDump;
+use super::plan::Plan;
+use super::results::{Sample, Unit};
+use super::{group, steady};
 use crate::cases::random_phase;
 use crate::timeline::{self, ms};
 
-/// One applier thread cannot keep up with 32 writers. The other two are MySQL's defaults, which the harness lowers.
-const SLOW_APPLIER: [&str; 3] = [
-    "--replica-parallel-workers=1",
+/// MySQL's defaults, which the harness lowers.
+const INNODB_DEFAULTS: [&str; 3] = [
     "--innodb-buffer-pool-size=128M",
     "--loose-innodb-redo-log-capacity=100M",
+    "--innodb-log-buffer-size=64M",
 ];
 
 /// A running cluster of one system.
 pub(super) struct Contender<'a> {
     pub(super) system: System,
-    case: Case,
     plan: &'a Plan,
     cluster: Cluster,
     primary: String,
     /// The host that the last run crashed.
     crashed: Option<String>,
+    /// Whether there was a failure since the last switchover.
+    may_be_in_cooldown: bool,
+    core_dump: Option<CoreDump>,
     _relay: Option<Program>,
 }
 
 impl<'a> Contender<'a> {
     /// Starts a cluster with db1 as its primary.
     pub(super) async fn start(sandbox: &Sandbox, plan: &'a Plan, case: Case, system: System) -> Self {
-        let options = options(plan, case, system);
-        let cluster = if system == System::Group {
-            group::start(sandbox, options).await
-        } else {
-            let cluster = Cluster::start(sandbox, options).await;
-            // An agent that rejects a key would otherwise only cause a timeout.
-            cluster.subcommand("db1", &["config", "test"]).await.expect_code(0);
-            cluster
-        };
-        if case == Case::Backlog {
+        sandbox.require_namespaces();
+        let cluster = start_servers(sandbox, options(plan, case, system), system).await;
+        if case.uses_sysbench() {
             prepare_tables(&cluster).await;
         }
-        let is_distant = matches!(case, Case::DistantSwitchover | Case::DistantCrash);
-        let relay = if is_distant {
-            Some(cluster.add_latency(plan.comparison.round_trip()).await)
-        } else {
-            None
-        };
-        if system != System::Group {
-            cluster.start_agents();
+
+        let mut relay = None;
+        let mut core_dump = None;
+        match case {
+            Case::DistantSwitchover | Case::DistantCrash => {
+                relay = Some(cluster.add_latency(plan.comparison.round_trip()).await);
+            }
+            Case::CoreDump => core_dump = Some(CoreDump::prepare(&cluster).await),
+            Case::LargeGtidCost => add_large_gtid_set(&cluster).await,
+            _ => {}
         }
+
+        if system.has_agents() {
+            // An agent that rejects a key would otherwise only cause a timeout.
+            cluster.subcommand("db1", &["config", "test"]).await.expect_code(0);
+            cluster.start_agents();
+            at_rest(&cluster, "db1").await;
+        }
+        if case == Case::Commits {
+            steady::warm_up(&cluster).await;
+        }
+
         Self {
             system,
-            case,
             plan,
             cluster,
             primary: "db1".into(),
             crashed: None,
+            may_be_in_cooldown: false,
+            core_dump,
             _relay: relay,
         }
     }
 
-    /// Brings back what the last run crashed, and waits until the cluster is ready for the next.
-    pub(super) async fn prepare(&mut self) {
+    /// Returns the version of each program. The agent's includes its commit.
+    pub(super) async fn versions(&self) -> Vec<String> {
+        let host = self.cluster.host("db1");
+        let mysql: String = host.value("SELECT @@version").await;
+        let mut versions = vec![format!("MySQL {mysql}")];
+
+        if self.system.has_agents() {
+            let binary = self.cluster.options.binary.display().to_string();
+            let agent = host.run(&[&binary, "--version"]);
+            versions.push(format!("{:?}: {}, {binary}", self.system, agent.trim()));
+
+            let zookeeper = self.cluster.four_letters("db1", "srvr").await.unwrap_or_default();
+            versions.extend(zookeeper.split_once('-').map(|(version, _)| version.to_owned()));
+        }
+        versions
+    }
+
+    /// Makes the cluster ready for a run. A switchover ends the cooldown, so each run measures a first failure.
+    pub(super) async fn prepare(&mut self, case: Case) {
+        self.repair().await;
+        if !self.system.has_agents() {
+            return;
+        }
+
+        let leader = self.cluster.zookeeper_leader().await.name.clone();
+        let fits = |name: &str| match case {
+            Case::Host | Case::SecondHost => name != leader,
+            Case::LeaderHost | Case::FastTakeover => name == leader,
+            _ => true,
+        };
+        while self.may_be_in_cooldown || !fits(&self.primary) {
+            let replicas = self.replicas();
+            let next = replicas
+                .iter()
+                .copied()
+                .find(|name| fits(name))
+                .unwrap_or(replicas[0])
+                .to_owned();
+            self.promote(&next).await;
+            self.primary = next;
+            self.may_be_in_cooldown = false;
+            self.wait_until_stable().await;
+        }
+    }
+
+    /// Brings back what the last run crashed, and waits until the cluster is stable.
+    pub(super) async fn repair(&mut self) {
         if let Some(crashed) = self.crashed.take() {
             self.restart(&crashed).await;
         }
-        if self.system == System::Group {
-            return group::at_rest(&self.cluster).await;
-        }
-        at_rest(&self.cluster, &self.primary).await;
-        if self.case.kills_host() {
-            self.cluster.wait_for_ensemble().await;
-            let leader = self.cluster.zookeeper_leader().await.name.clone();
-            let fits = |name: &&String| (**name == leader) != (self.case == Case::Host);
-            if !fits(&&self.primary) {
-                let next = self
-                    .cluster
-                    .hosts
-                    .iter()
-                    .map(|host| &host.name)
-                    .find(fits)
-                    .expect("three hosts")
-                    .clone();
-                self.promote(&next).await;
-                at_rest(&self.cluster, &next).await;
-                self.primary = next;
+        self.wait_until_stable().await;
+    }
+
+    async fn wait_until_stable(&self) {
+        match self.system {
+            System::Agent | System::Previous => {
+                self.cluster.wait_for_ensemble().await;
+                at_rest(&self.cluster, &self.primary).await;
+                steady_state_published(&self.cluster, &self.primary, &self.replicas()).await;
             }
+            System::Group => group::at_rest(&self.cluster).await,
+            System::SemiSync => {}
         }
+    }
+
+    fn replicas(&self) -> Vec<&str> {
         let names = self.cluster.hosts.iter().map(|host| host.name.as_str());
-        let replicas: Vec<&str> = names.filter(|name| *name != self.primary).collect();
-        steady_state_published(&self.cluster, &self.primary, &replicas).await;
+        names.filter(|name| *name != self.primary).collect()
     }
 
     async fn restart(&self, name: &str) {
-        let (cluster, host) = (&self.cluster, self.cluster.host(name));
-        if self.system == System::Group && self.case.is_outage() {
-            return;
-        }
-        if self.system == System::Group {
+        let cluster = &self.cluster;
+        let host = cluster.host(name);
+        if self.system.has_agents() {
+            if !host.is_running(Kind::Zookeeper) {
+                cluster.start_host(name, true).await;
+            }
+            cluster.comes_back(name, &self.primary, LIMIT).await;
+        } else if !host.is_running(Kind::Mysqld) {
             cluster.heal(name);
             cluster.start_mysqld(name).await;
-            return group::join(cluster, host, false).await;
+            group::join(cluster, host, false).await;
         }
-        if self.case.kills_host() {
-            cluster.start_host(name, true).await;
-        }
-        cluster.comes_back(name, &self.primary, LIMIT).await;
     }
 
-    /// Runs the fault. Returns the client's write gap in ms, and a description of the run.
+    /// Runs the case once, and returns a sample for each of its rows.
+    pub(super) async fn run(&mut self, case: Case) -> Vec<Sample> {
+        let title = self.plan.title(case);
+        match case {
+            Case::Commits => return steady::commits(&self.cluster).await,
+            Case::Cost | Case::LargeGtidCost => return steady::cost(&self.cluster, &title).await,
+            Case::SecondHost => self.fail_over_and_repair().await,
+            _ => {}
+        }
+
+        let mut samples = vec![Sample::new(title, Unit::Milliseconds, self.write_gap(case).await)];
+        if let Some(core_dump) = &self.core_dump {
+            let bytes = core_dump.missing_bytes(&self.cluster).await;
+            samples.push(Sample::new(
+                "Bytes missing from the core file",
+                Unit::Number,
+                bytes as f64,
+            ));
+        }
+        samples
+    }
+
+    async fn fail_over_and_repair(&mut self) {
+        let gap = self.write_gap(Case::Host).await;
+        let failed_over = Instant::now();
+        self.repair().await;
+
+        let repair = failed_over.elapsed();
+        let leader = self.cluster.zookeeper_leader().await.name.clone();
+        eprintln!("the first gap was {gap:.0} ms; all were back {repair:.0?} later; {leader} leads ZooKeeper");
+    }
+
+    /// Runs the fault, and returns the client's write gap in ms.
     ///
     /// # Panics
     /// If the primary should have changed and did not, or lacks an acknowledged write.
-    pub(super) async fn run(&mut self) -> (f64, String) {
-        let (load, throughput) = match self.case {
-            Case::Backlog => self.start_load().await,
-            _ => (None, String::new()),
+    async fn write_gap(&mut self, case: Case) -> f64 {
+        let load = if case.is_overload() {
+            Some(self.start_load().await)
+        } else {
+            None
         };
         let mut client = WriterOptions {
             follow: Follow::All,
             ..WriterOptions::default()
         };
-        if self.case.is_outage() {
+        if case.is_outage() {
             // Otherwise the gap would be that of TCP's retransmissions on the client's connection.
             client.timeout = Duration::from_millis(500);
         }
@@ -136,7 +222,7 @@ impl<'a> Contender<'a> {
         random_phase().await;
 
         let fault = Instant::now();
-        self.fault().await;
+        self.fault(case).await;
         drop(load);
         writer.wait_for_acknowledged(10).await;
         // `stop` would wait for the write to a dead host.
@@ -147,13 +233,11 @@ impl<'a> Contender<'a> {
         let before = &commits[..commits.partition_point(|commit| commit.acknowledged <= fault)];
         let gap = written.longest_gap_since(before.last().expect("writes preceded the fault").acknowledged);
         let next = commits.last().expect("writes followed the fault").host;
-        assert!(
-            next != self.primary || self.case.is_outage(),
-            "the primary did not change"
-        );
-        if self.case.is_outage() {
+        assert!(next != self.primary || case.is_outage(), "the primary did not change");
+        if case.is_outage() {
             let runs = self.cluster.host(&self.primary).is_running(Kind::Mysqld);
             assert!(runs || next != self.primary, "the primary was killed");
+            self.may_be_in_cooldown = true;
             self.crashed = (next != self.primary).then(|| self.primary.clone());
         }
         let lost = missing(self.cluster.host(next), &written.acknowledged_ids()).await;
@@ -166,27 +250,25 @@ impl<'a> Contender<'a> {
             0.5,
         );
         let old = std::mem::replace(&mut self.primary, next.to_owned());
-        (
-            ms(gap.length()),
-            format!("{old} to {next}; before it, {usual:.1} ms per commit{throughput}"),
-        )
+        eprintln!("{old} to {next}; before it, {usual:.1} ms per commit");
+        ms(gap.length())
     }
 
-    /// Starts sysbench, and returns it with its throughput once the backlog has had its time to grow.
-    async fn start_load(&self) -> (Option<Program>, String) {
-        const COMMITS: &str = "SHOW GLOBAL STATUS LIKE 'Com_commit'";
+    /// Starts sysbench, and returns it once the backlog has had its time to grow.
+    async fn start_load(&self) -> Program {
         let (primary, seconds) = (self.cluster.host(&self.primary), self.plan.comparison.load);
-        let commits = async || primary.query::<(String, u64)>(COMMITS).await[0].1;
+        let commits = async || steady::global_status(primary, "Com_commit").await;
         let before = commits().await;
         let mut load = sysbench::start(&self.cluster, primary, "oltp_write_only --threads=32 --time=0");
         tokio::time::sleep(Duration::from_secs(seconds)).await;
         assert!(load.is_running(), "sysbench has exited");
         let rate = (commits().await - before) / seconds;
-        (Some(load), format!(" and {rate} sysbench transactions/s"))
+        eprintln!("sysbench ran {rate} transactions/s");
+        load
     }
 
-    async fn fault(&mut self) {
-        match self.case {
+    async fn fault(&mut self, case: Case) {
+        match case {
             Case::Switchover | Case::DistantSwitchover => {
                 // Each host in turn, so that ZooKeeper's leader is in each position equally often.
                 let mut ring = self
@@ -197,12 +279,30 @@ impl<'a> Contender<'a> {
                     .skip_while(|host| host.name != self.primary);
                 return self.promote(&ring.nth(1).expect("the primary is a host").name).await;
             }
-            Case::Backlog | Case::DistantCrash => self.cluster.host(&self.primary).kill(Kind::Mysqld),
-            Case::Host | Case::LeaderHost | Case::FastTakeover => self.cluster.kill_host(&self.primary),
+            Case::Crash | Case::DistantCrash | Case::Backlog | Case::FlowControl => {
+                self.cluster.host(&self.primary).kill(Kind::Mysqld)
+            }
+            Case::Host | Case::LeaderHost | Case::FastTakeover | Case::SecondHost => {
+                self.cluster.kill_host(&self.primary)
+            }
+            Case::CoreDump => self.segfault().await,
             Case::LinkDown => return self.cut(&[&self.primary], Duration::from_millis(3500)).await,
             Case::NetworkDown => return self.cut(&["db1", "db2", "db3"], Duration::from_secs(8)).await,
+            Case::Commits | Case::Cost | Case::LargeGtidCost => unreachable!("{case:?} has no fault"),
         }
         self.crashed = Some(self.primary.clone());
+        self.may_be_in_cooldown = true;
+    }
+
+    /// Also waits for the failover, because mysqld keeps committing while its signal handler prints a stack trace.
+    async fn segfault(&self) {
+        let old = self.primary.as_str();
+        self.cluster.host(old).signal(Kind::Mysqld, Signal::SEGV);
+
+        let is_replaced = |topology: &Value| topology["primary"].is_string() && topology["primary"] != old;
+        self.cluster
+            .wait_for_topology("another server is the primary", LIMIT, is_replaced)
+            .await;
     }
 
     async fn cut(&self, hosts: &[&str], length: Duration) {
@@ -221,20 +321,44 @@ impl<'a> Contender<'a> {
     }
 }
 
+async fn start_servers(sandbox: &Sandbox, options: ClusterOptions, system: System) -> Cluster {
+    match system {
+        System::Agent | System::Previous => Cluster::start(sandbox, options).await,
+        System::Group => group::start(sandbox, options).await,
+        System::SemiSync => {
+            let cluster = Cluster::start(sandbox, options.standalone()).await;
+            cluster.members[0].kill(Kind::Zookeeper);
+            cluster
+        }
+    }
+}
+
 fn options(plan: &Plan, case: Case, system: System) -> ClusterOptions {
     let mut options = ClusterOptions {
         name: format!("{system:?}").to_lowercase(),
-        ..lossless().default_timing()
+        semi_sync: system == System::SemiSync,
+        // This replaces the overrides of the tests. The key is required, and has no default.
+        settings: vec![("*".into(), "failover.durability".into(), "lossless".into())],
+        ..ClusterOptions::default()
     };
     if let (System::Previous, Some(previous)) = (system, &plan.comparison.previous) {
         options.binary.clone_from(previous);
     }
-    if case == Case::Backlog {
-        options.mysqld = SLOW_APPLIER.map(String::from).into();
+
+    if case.uses_sysbench() {
+        options.mysqld.extend(INNODB_DEFAULTS.map(String::from));
     }
-    plan.setup.apply(match (case, system) {
-        (Case::Backlog, System::Agent) => options.set("*", "flow_control.max_catch_up", &*plan.comparison.max_catch_up),
-        (Case::FastTakeover, _) => options.set("*", "failover.fast_takeover", true),
+    if case.is_overload() {
+        // One applier thread cannot keep up with 32 writers.
+        options.mysqld.push("--replica-parallel-workers=1".into());
+    }
+    if case == Case::CoreDump {
+        options.mysqld.push("--core-file".into());
+    }
+
+    plan.setup.apply(match case {
+        Case::FlowControl => options.set("*", "flow_control.max_catch_up", &*plan.comparison.max_catch_up),
+        Case::FastTakeover => options.set("*", "failover.fast_takeover", true),
         _ => options,
     })
 }
@@ -243,11 +367,7 @@ fn options(plan: &Plan, case: Case, system: System) -> ClusterOptions {
 async fn prepare_tables(cluster: &Cluster) {
     let primary = cluster.host("db1");
     sysbench::prepare(primary);
-    let prepared: String = primary.value("SELECT @@global.gtid_executed").await;
-    for host in &cluster.hosts {
-        host.execute(&[&format!("DO WAIT_FOR_EXECUTED_GTID_SET('{prepared}')")])
-            .await;
-    }
+    steady::wait_until_applied(cluster).await;
     // The setup's dirty pages are not part of the case.
     primary.run(&["sync"]);
 }
