@@ -80,3 +80,4 @@ mod unmanaged;
 mod verify;
 mod warnings;
 mod zones;
+mod zookeeper_cost;
