@@ -132,5 +132,6 @@ fn parse_writable_epoch(text: &str, boot_id: &str, now: Moment) -> Option<Writab
         primary: primary.to_owned(),
         at,
         failover: kind == "failover",
+        failover_age: Default::default(),
     })
 }

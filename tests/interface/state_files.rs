@@ -199,6 +199,7 @@ async fn the_epoch_is_restored_and_its_time_restarts_after_a_reboot() {
         primary: "db 1".into(),
         at: Moment(5),
         failover: true,
+        failover_age: Duration::ZERO,
     };
     files.save_controller(DurableState {
         writable_epoch: Some(writable.clone()),

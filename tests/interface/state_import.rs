@@ -66,7 +66,13 @@ prop_compose! {
             controller: DurableState {
             link: None,
                 writable_epoch: epoch
-                    .map(|(epoch, primary, at, failover)| WritableEpoch { epoch, primary, at: Moment(at), failover }),
+                    .map(|(epoch, primary, at, failover)| WritableEpoch {
+                        epoch,
+                        primary,
+                        at: Moment(at),
+                        failover,
+                        failover_age: Default::default(),
+                    }),
                 unmanaged,
                 demotion: demotion
                     .map(|(epoch, to)| Demotion { attempt: "op 1".into(), epoch, to, to_address: "a:1".into() }),

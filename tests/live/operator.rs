@@ -291,6 +291,18 @@ fn dead_hosts_are_replaced_during_the_cooldown_once_all_members_are_back() {
             at_rest(cluster, &successor).await;
             primary = successor;
         }
+
+        // A crash still waits, even after the primary has resumed its role in a new epoch.
+        let replica = if primary == "db1" { "db2" } else { "db1" };
+        for _ in 0..2 {
+            cluster.host(&primary).kill(Kind::Mysqld);
+            status_reports(cluster, replica, &["no server is writable", "failover.cooldown"]).await;
+            cluster.start_mysqld(&primary).await;
+            at_rest(cluster, &primary).await;
+            bed.writer.wait_for_acknowledged(50).await;
+        }
+        let status = cluster.subcommand(replica, &["status", "--json"]).await;
+        assert!(status.stdout.contains("failover.cooldown"), "{}", status.stdout);
         bed.end().await;
     });
 }

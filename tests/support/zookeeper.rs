@@ -275,6 +275,7 @@ pub fn topology(epoch: u64) -> Record {
         handover: None,
         forced: None,
         kept_since: None,
+        failed_over_at: None,
         recovered: false,
         forgotten: None,
         filters: Vec::new(),

@@ -15,6 +15,7 @@
 //! **The cooldown** starts when this agent first sees the epoch become writable. It uses the monotonic clock, because
 //! wall times such as `topology.since` can jump. The start is persisted in `state_dir` for the current boot. If it is
 //! lost, the agent starts counting again, so it may wait up to one cooldown too long but never too short.
+//! It keeps running if a failed primary resumes its role in a new epoch.
 //! Once all members have been back, it no longer applies to a primary that is gone ([`is_cooldown_waived`]).
 //!
 //! **A pause** takes effect once the primary's *lease* records it. That lease lasts as long as the pause (`ttl_ms`), so
@@ -85,8 +86,11 @@ pub struct WritableEpoch {
     /// When this agent first saw it, on its own clock.
     #[serde(with = "Nanoseconds")]
     pub at: Moment,
-    /// Whether the epoch began with an automatic failover to a different server.
+    /// Whether the epoch began with an automatic failover to a different server, or resumes one that did.
     pub failover: bool,
+    /// How long before `at` this agent saw that failover, if it was in an earlier epoch.
+    #[serde(default, skip_serializing_if = "Duration::is_zero")]
+    pub failover_age: Duration,
 }
 
 /// Returns the pending manual promotion that needs an election, because no primary can hand over.
@@ -243,7 +247,7 @@ pub(crate) fn cooldown_left(ctx: &Context<'_>, epochs: &Epochs) -> Option<Durati
         return None;
     }
 
-    let ends_at = writable.at + ctx.view.config.cooldown;
+    let ends_at = writable.at + ctx.view.config.cooldown.saturating_sub(writable.failover_age);
     if ctx.now >= ends_at {
         return None;
     }
@@ -300,14 +304,25 @@ pub(crate) fn record_writable_epoch(ctx: &Context<'_>, epochs: &mut Epochs) {
         }
     }
 
-    let is_same_primary = previous.is_some_and(|previous| primary == Some(&previous.primary));
-    epochs.writable = Some(WritableEpoch {
+    let mut writable = WritableEpoch {
         epoch: topology.epoch,
         primary: primary.cloned().unwrap_or_default(),
         at: ctx.now,
         // If the primary is already lost, `reason` describes that loss. The epoch may then have begun with a failover.
-        failover: topology.reason.is_failover() && !is_same_primary,
-    });
+        failover: topology.reason.is_failover(),
+        failover_age: Duration::ZERO,
+    };
+
+    // A failed primary that resumes its role neither starts nor ends a cooldown.
+    if let Some(previous) = previous
+        && primary == Some(&previous.primary)
+    {
+        writable.failover &= previous.failover;
+        if writable.failover {
+            writable.failover_age = previous.failover_age.saturating_add(ctx.now.since(previous.at));
+        }
+    }
+    epochs.writable = Some(writable);
 }
 
 /// Returns the newest writable epoch, if this agent saw it before the latest reading of its server.

@@ -44,9 +44,14 @@ pub fn estimate_cooldown(ctx: &Context<'_>, ages: &Ages, newest: Option<&History
     Some(shortest_cooldown - elapsed)
 }
 
-/// Returns when the current epoch began, or `None` if it did not begin with a failover.
+/// Returns when the primary got its role, or `None` if that was not by a failover.
 fn failover_timestamp<'a>(topology: &'a Topology, newest: Option<&'a HistoryRecord>) -> Option<&'a Wall> {
-    // Prefer `history`. A mysqld restart during a pause updates `topology` without a failover or a new epoch.
+    if let Some(at) = &topology.failed_over_at {
+        return Some(at);
+    }
+
+    // A 0.3.0 agent drops that field. Prefer `history` then, because a mysqld restart during a pause updates `topology`
+    // without a failover or a new epoch.
     if let Some(record) = newest
         && record.epoch == topology.epoch
     {

@@ -181,6 +181,7 @@ mod tests {
             handover: None,
             forced: None,
             kept_since: Some(5),
+            failed_over_at: None,
             recovered: false,
             forgotten: None,
             filters: Vec::new(),

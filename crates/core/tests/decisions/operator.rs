@@ -66,6 +66,7 @@ fn failover_seen(world: &mut World, age: Duration) {
         primary: "db1".into(),
         at: NOW - age,
         failover: true,
+        failover_age: Duration::ZERO,
     };
     world.restart_with(|files| files.writable_epoch = Some(writable));
 }
@@ -867,6 +868,7 @@ fn only_failovers_to_another_server_count() {
                 primary: primary_before.into(),
                 at: NOW - T,
                 failover: false,
+                failover_age: Duration::ZERO,
             };
             w.restart_with(|files| files.writable_epoch = Some(writable));
         });
@@ -877,6 +879,33 @@ fn only_failovers_to_another_server_count() {
             (7, NOW, counts),
             "{reason}"
         );
+    }
+}
+
+/// The failover was 50 s ago, and the primary has already resumed its role once, 20 s ago.
+#[test]
+fn resumed_role_neither_ends_nor_extends_the_cooldown() {
+    for (reason, cooldown, expected) in [
+        (Reason::MysqlDown, 51, Rule::AwaitPermission),
+        (Reason::MysqlDown, 50, Rule::Vote),
+        (Reason::Switchover, 51, Rule::Vote),
+    ] {
+        let previous = WritableEpoch {
+            epoch: 6,
+            primary: "db1".into(),
+            at: NOW - Duration::from_secs(20),
+            failover: true,
+            failover_age: Duration::from_secs(30),
+        };
+        let mut resumed = replica().with(|w| w.topology().reason = reason);
+        resumed.restart_with(|files| files.writable_epoch = Some(previous));
+        resumed.step();
+        let observed = resumed.controller.persisted().writable_epoch.unwrap();
+        assert_eq!((observed.epoch, observed.at), (7, NOW));
+
+        let mut world = lost().with(|w| w.view.config.cooldown = Duration::from_secs(cooldown));
+        world.restart_with(|files| files.writable_epoch = Some(observed));
+        assert_eq!(world.step().rule, expected, "{reason}, {cooldown} s");
     }
 }
 

@@ -279,6 +279,17 @@ fn cooldown_delays_a_dead_host_only_until_all_members_have_been_back() {
     });
     assert_eq!(crash, Some("cooldown"));
 
+    let repeated_crash = after_failover(|w| {
+        w.recover();
+        let primary = w.primary();
+        assert_eq!(w.check_forecast(Failure::Mysqld), "cooldown");
+        w.recover();
+        assert_eq!(w.primary(), primary);
+        assert!(w.topology().unwrap().failed_over_at.is_some());
+        w.check_forecast(Failure::Mysqld)
+    });
+    assert_eq!(repeated_crash, Some("cooldown"));
+
     let two_dead_hosts = after_failover(|w| {
         w.recover();
         assert_eq!(w.check_forecast(Failure::Host), "ready");

@@ -142,6 +142,11 @@ pub(crate) fn claimed(topology: &Topology, ctx: &Context<'_>, reason: Reason) ->
     next.handover = None;
     next.last_writer = ctx.last_writer().map(str::to_owned);
 
+    // A winner that failed before it was published has not recorded its own promotion.
+    if !reason.is_failover() || next.last_writer != topology.last_writer {
+        reset_cooldown(&mut next);
+    }
+
     // A forced claim clears this.
     next.kept_since = if topology.is_lossless() {
         Some(topology.kept_since.unwrap_or(topology.epoch))
@@ -176,6 +181,9 @@ pub(crate) fn published(topology: &Topology, ctx: &Context<'_>) -> Topology {
     next.last_writer = next.primary.clone();
     next.since = ctx.view.wall.clone();
     next.members = current_members(topology, ctx, &BTreeSet::new());
+    if next.last_writer != topology.last_writer {
+        reset_cooldown(&mut next);
+    }
     next.recovered = is_whole_after_failover(&next);
 
     // Keep the inherited sync set. Any other replica is recorded before it may acknowledge.
@@ -183,6 +191,12 @@ pub(crate) fn published(topology: &Topology, ctx: &Context<'_>) -> Topology {
     next.durability.retiring.clear();
     record_incarnations(&mut next.durability, ctx);
     next
+}
+
+/// Starts the cooldown if the role change in `next` is a failover, and ends it otherwise.
+fn reset_cooldown(next: &mut Topology) {
+    next.failed_over_at = next.reason.is_failover().then(|| next.since.clone());
+    next.recovered = false;
 }
 
 /// Returns whether the last role change was a failover, and all members are in service. Non-sync replicas and members

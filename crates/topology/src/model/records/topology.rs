@@ -49,6 +49,10 @@ pub struct Topology {
     /// promotion was in `async` mode or was forced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept_since: Option<u64>,
+    /// When an automatic failover gave the last writer its role, if one did. Only estimates of `failover.cooldown` use
+    /// the time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_over_at: Option<Wall>,
     /// All members have been back since the failover to the last published primary. `failover.cooldown` then does not
     /// delay the replacement of a dead host.
     #[serde(default, skip_serializing_if = "is_false")]
@@ -145,6 +149,7 @@ impl Topology {
             handover: None,
             forced: None,
             kept_since: None,
+            failed_over_at: None,
             recovered: false,
             forgotten: None,
             draining: false,
