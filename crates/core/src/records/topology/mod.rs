@@ -184,7 +184,7 @@ pub(crate) fn published(topology: &Topology, ctx: &Context<'_>) -> Topology {
     if next.last_writer != topology.last_writer {
         reset_cooldown(&mut next);
     }
-    next.recovered = is_whole_after_failover(&next);
+    next.recovered |= is_whole_after_failover(&next);
 
     // Keep the inherited sync set. Any other replica is recorded before it may acknowledge.
     next.durability.forget(ctx.me());
@@ -199,11 +199,12 @@ fn reset_cooldown(next: &mut Topology) {
     next.recovered = false;
 }
 
-/// Returns whether the last role change was a failover, and all members are in service. Non-sync replicas and members
+/// Returns whether a failover chose the primary, and all members are in service. Non-sync replicas and members
 /// in maintenance do not count, because a failover does not need them.
 fn is_whole_after_failover(topology: &Topology) -> bool {
+    let follows_failover = topology.failed_over_at.is_some() || topology.reason.is_failover();
     let mut members = topology.members.values();
-    topology.reason.is_failover() && members.all(|member| member.non_sync || member.state != MemberState::Na)
+    follows_failover && members.all(|member| member.non_sync || member.state != MemberState::Na)
 }
 
 /// Returns the topology with the primary's current view of the members, or `None` if nothing changed.
