@@ -200,11 +200,11 @@ fn reset_cooldown(next: &mut Topology) {
 }
 
 /// Returns whether a failover chose the primary, and all members are in service. Non-sync replicas and members
-/// in maintenance do not count, because a failover does not need them.
+/// that are `NA` only because of maintenance do not count.
 fn is_whole_after_failover(topology: &Topology) -> bool {
     let follows_failover = topology.failed_over_at.is_some() || topology.reason.is_failover();
     let mut members = topology.members.values();
-    follows_failover && members.all(|member| member.non_sync || member.state != MemberState::Na)
+    follows_failover && members.all(|member| member.non_sync || member.draining || member.state != MemberState::Na)
 }
 
 /// Returns the topology with the primary's current view of the members, or `None` if nothing changed.
