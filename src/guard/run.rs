@@ -323,6 +323,7 @@ impl Guard {
             },
             // During shutdown mysqld refuses connections but still completes commits. It is down only once it exits.
             Err(MysqlError::Refused { .. }) if !self.fence.process_is_alive() => Answer::Down,
+            Err(_) if self.fence.is_dumping_core() => Answer::Down,
             Err(error) => {
                 if error.is_unanswered() {
                     self.silent_since = Some(silent_since.unwrap_or_else(clock::now));

@@ -22,6 +22,7 @@ use mysql_ha_core::fencing::escalation::FenceStep;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::platform::Remedy;
 use mysql_ha_core::model::records::Mode;
+use mysql_ha_core::model::server::Lingering;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 /// Timeout for finding the mysqld process, which only the last fencing step needs.
@@ -128,6 +129,11 @@ async fn escalate(config: &Config) -> Result<FencedServer, SubcommandError> {
             state: "read_only",
             last_step: report.fence_step,
             description: with_problems("the server is read-only".into(), problems),
+        }),
+        Fenced::Dead if fence.is_dumping_core() => Ok(FencedServer {
+            state: "dead",
+            last_step: report.fence_step,
+            description: with_problems(Lingering::DumpingCore.message(), problems),
         }),
         Fenced::Dead => Ok(FencedServer {
             state: "dead",

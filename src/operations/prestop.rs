@@ -34,6 +34,7 @@ use crate::os::mysqld::process::{FindError, Mysqld};
 use crate::os::runtime::exit::{Exit, SubcommandError};
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{DurabilityMode, Mode};
+use mysql_ha_core::model::server::Lingering;
 use mysql_ha_core::model::timing;
 
 /// Time allowed for the switchover after the target has published a fresh observation.
@@ -57,6 +58,9 @@ pub(crate) async fn prestop(config: &Config, reporter: &dyn Reporter) -> Result<
     let Ok(mysqld) = find_and_record_stop(config, reporter) else {
         return Ok("mysqld is not running\n".to_owned());
     };
+    if mysqld.as_deref().is_some_and(Mysqld::is_dumping_core) {
+        return Ok(format!("{}\n", Lingering::DumpingCore.message()));
+    }
 
     let handover_text = leave_service(config).await;
     let fenced = fence_for_stop(config, reporter).await;

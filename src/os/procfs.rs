@@ -50,6 +50,15 @@ pub fn is_dying(pid: u32) -> bool {
     read_stat(pid).is_ok_and(|stat| shows_exit(&stat))
 }
 
+/// Returns whether the kernel is dumping the process's core. False if `/proc` does not say.
+pub(super) fn is_dumping_core(pid: Pid) -> bool {
+    fs::read_to_string(format!("/proc/{}/status", pid.as_raw_nonzero())).is_ok_and(|status| shows_core_dump(&status))
+}
+
+fn shows_core_dump(status: &str) -> bool {
+    status.lines().any(|line| line == "CoreDumping:\t1")
+}
+
 /// Returns whether the result of [`read_stat`] describes a process that was killed or is exiting.
 ///
 /// State `D` (uninterruptible sleep) proves nothing: any page fault can cause it.
@@ -83,6 +92,13 @@ fn stat_field(stat: &str, field: usize) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_kernels_flag_shows_a_core_dump() {
+        assert!(shows_core_dump("Name:\tmysqld\nCoreDumping:\t1\nThreads:\t40\n"));
+        assert!(!shows_core_dump("Name:\tmysqld\nCoreDumping:\t0\nThreads:\t1\n"));
+        assert!(!shows_core_dump("Name:\tCoreDumping:\t1\nState:\tD (disk sleep)\n"));
+    }
 
     #[test]
     fn waiting_for_a_disk_is_not_dying() {

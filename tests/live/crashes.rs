@@ -1,6 +1,8 @@
 //! Servers and hosts that die or freeze.
 
-use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless};
+use std::os::unix::process::ExitStatusExt;
+
+use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, two_leases_pass};
 use support::{Cluster, ClusterOptions, Kind, next_heartbeat, run, wait_for};
 
 /// An option file meant for a primary. It would make a replica writable and block its commits on semi-sync forever.
@@ -306,6 +308,51 @@ fn crash_with_two_members_degrades_at_once() {
         bed.cluster
             .wait_for_topology("degraded", LIMIT, |topology| topology["durability"]["degraded"] == true)
             .await;
+        bed.end().await;
+    });
+}
+
+/// The primary crashes, and a frozen disk holds up its core dump. It is replaced meanwhile, and nothing kills it.
+#[test]
+#[ignore = "needs servers"]
+fn mysqld_is_replaced_while_it_dumps_core() {
+    let pattern = std::fs::read_to_string("/proc/sys/kernel/core_pattern").expect("the pattern is readable");
+    if !pattern.starts_with("core") {
+        return eprintln!("SKIPPED: kernel.core_pattern does not lead to the data directory");
+    }
+
+    run("mysqld_dumps_core", async |sandbox| {
+        sandbox.require_namespaces();
+        let mut options = ClusterOptions {
+            small_disks: Some(400),
+            ext4: true,
+            ..lossless().standalone()
+        };
+        options.mysqld.push("--core-file".into());
+        let bed = TestBed::start(&sandbox, options).await;
+        let db1 = bed.cluster.host("db1");
+
+        let disk = bed.cluster.freeze_data_disk("db1");
+        db1.crash_with_core(1 << 20);
+        bed.failed_over_from("db1").await;
+        two_leases_pass().await;
+
+        for subcommand in ["status", "prestop", "fence"] {
+            let output = bed.cluster.subcommand("db1", &[subcommand]).await.stdout;
+            assert!(output.contains("is dumping core"), "{subcommand}: {output}");
+        }
+
+        // A SIGKILL would stay pending for as long as the disk is frozen.
+        let pid = db1.pid(Kind::Mysqld).expect("mysqld was started");
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("mysqld still exists");
+        assert!(status.contains("ShdPnd:\t0000000000000000"), "{status}");
+
+        drop(disk);
+        let exit = wait_for("mysqld exits", LIMIT, async || {
+            db1.exit_status(Kind::Mysqld).ok_or_else(|| "not yet".to_owned())
+        })
+        .await;
+        assert!(exit.core_dumped(), "{exit}");
         bed.end().await;
     });
 }

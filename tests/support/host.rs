@@ -179,6 +179,13 @@ impl Host {
         }
     }
 
+    /// Crashes a mysqld that runs with `--core-file`, and lets it write up to `max_bytes` of its core.
+    pub fn crash_with_core(&self, max_bytes: u64) {
+        let pid = self.pid(Kind::Mysqld).expect("mysqld was started");
+        command(&["prlimit", &format!("--pid={pid}"), &format!("--core={max_bytes}")]);
+        self.signal(Kind::Mysqld, Signal::SEGV);
+    }
+
     /// Sends a signal unless the process has exited, for example because of another fault.
     pub fn signal_if_running(&self, kind: Kind, signal: Signal) {
         if let Some(process) = &mut self.processes()[kind as usize] {

@@ -12,13 +12,13 @@ use crate::agent::shared::now;
 use crate::local_server::mysqld::RESTART_TIME;
 use crate::local_server::target::tcp;
 use crate::mysql::probe::{Beat, ProbeResult, Prober};
-use crate::os::mysqld::process::Mysqld;
+use crate::os::mysqld::process::{Mysqld, is_dying};
 use crate::os::mysqld::shutdown::{self, Shutdown};
-use mysql_ha_core::health::detector::{self, FailureDetector, Next, Outcome, SHUTTING_DOWN};
+use mysql_ha_core::health::detector::{self, FailureDetector, Next, Outcome};
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::node_config::NodeConfig;
 use mysql_ha_core::model::records::Role;
-use mysql_ha_core::model::server::{Health, Process};
+use mysql_ha_core::model::server::{Health, Lingering, Process};
 use mysql_ha_core::model::service::Window;
 use mysql_ha_core::model::time::Moment;
 use mysql_ha_core::report::status::is_silenced;
@@ -26,6 +26,9 @@ use mysql_ha_core::switchover::TARGET_PROBE_INTERVAL;
 
 /// The shortest heartbeat interval that `degrade.check_period` can cause.
 const MIN_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How often a primary is checked for a core dump.
+const CORE_DUMP_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The probe loop.
 pub(crate) struct Watcher {
@@ -78,11 +81,12 @@ impl Watcher {
 
             loop {
                 let mysqld = self.ctx.mysqld.borrow().clone();
+                let exit = wait_for_exit(mysqld, self.core_dump_interval());
                 let grace_left = self.detector.wake_at().map(|at| at.until(now()));
                 tokio::select! {
                     () = sleep_until(due) => break,
                     // Detect an exit without waiting for the next probe.
-                    () = wait_for_exit(mysqld), if !self.known_exited() => self.observe(Outcome::Exited),
+                    lingering = exit, if !self.known_exited() => self.observe_exit(lingering),
                     // `exit_grace` has passed.
                     () = sleep(grace_left.unwrap_or(Duration::MAX)), if grace_left.is_some() => {
                         self.observe(Outcome::Exited);
@@ -90,7 +94,10 @@ impl Watcher {
                     // Probe a new process immediately.
                     Ok(()) = self.ctx.mysqld.changed() => {
                         let incarnation = self.ctx.incarnation();
-                        self.ctx.shared.server.update(|server| server.found_incarnation(&incarnation));
+                        self.ctx.shared.server.update(|server| {
+                            server.found_incarnation(&incarnation);
+                            server.lingering = None;
+                        });
                         self.observe(Outcome::NewProcess);
                         break;
                     }
@@ -127,6 +134,15 @@ impl Watcher {
         }
     }
 
+    /// Returns how often to check for a core dump. Frequent checks pay off only if a failover waits for them.
+    fn core_dump_interval(&self) -> Duration {
+        if self.ctx.shared.role() == Role::Primary {
+            CORE_DUMP_INTERVAL
+        } else {
+            self.ctx.config.heartbeat.interval
+        }
+    }
+
     fn known_exited(&self) -> bool {
         matches!(self.detector.process(), Process::Exited { .. })
     }
@@ -141,11 +157,18 @@ impl Watcher {
         let mysqld = self.ctx.mysqld.borrow().clone();
         let known_exited = self.known_exited();
 
+        // The sockets stay open during a core dump, so a probe would only time out.
+        if known_exited && mysqld.as_deref().is_some_and(Mysqld::is_dumping_core) {
+            self.observe_exit(Some(Lingering::DumpingCore));
+            return;
+        }
+
+        let exit = wait_for_exit(mysqld, self.core_dump_interval());
         let started = now();
         let probe = tokio::select! {
             probe = self.prober.probe(heartbeat_row.as_ref(), &incarnation, self.ctx.config.heartbeat.timeout) => probe,
-            () = wait_for_exit(mysqld), if !known_exited => {
-                self.observe(Outcome::Exited);
+            lingering = exit, if !known_exited => {
+                self.observe_exit(lingering);
                 return;
             }
         };
@@ -161,8 +184,8 @@ impl Watcher {
 
         let outcome = self.record_probe(probe, incarnation, writes_heartbeats).await;
         let outcome = self.with_host_evidence(outcome).await;
-        let is_lingering = outcome == Outcome::Exited;
-        self.ctx.shared.server.update(|server| server.lingering = is_lingering);
+        let lingering = (outcome == Outcome::Exited).then_some(Lingering::ShuttingDown);
+        self.ctx.shared.server.update(|server| server.lingering = lingering);
         self.observe(outcome);
     }
 
@@ -243,11 +266,25 @@ impl Watcher {
             .filter(|mysqld| !mysqld.has_exited())?
             .pid();
 
-        let query = tokio::task::spawn_blocking(move || shutdown::phase(pid));
+        let query = tokio::task::spawn_blocking(move || {
+            // A crashed process also closes its sockets before it exits.
+            shutdown::phase(pid).filter(|_| !is_dying(pid.cast_unsigned()))
+        });
         match timeout(self.ctx.config.heartbeat.timeout, query).await {
             Ok(Ok(phase)) => phase,
             _ => None,
         }
+    }
+
+    /// Records that mysqld can run no more code, and logs the beginning of a core dump.
+    fn observe_exit(&mut self, lingering: Option<Lingering>) {
+        let previous = self.ctx.shared.server.inspect(|server| server.lingering);
+        if lingering == Some(Lingering::DumpingCore) && previous != lingering {
+            warn!(event = "mysqld_dumping_core", "{}", Lingering::DumpingCore.message());
+        }
+
+        self.ctx.shared.server.update(|server| server.lingering = lingering);
+        self.observe(Outcome::Exited);
     }
 
     /// Feeds an outcome to the failure detector, and then publishes and logs the server's health.
@@ -332,12 +369,12 @@ impl Watcher {
         self.ctx.shared.server.update(|server| {
             server.probe_retrying = probe_retrying;
             server.recovering = self.detector.is_recovering();
-            server.health = match health {
-                Health::Failed { since, .. } if server.lingering => Health::Failed {
+            server.health = match (health, server.lingering) {
+                (Health::Failed { since, .. }, Some(lingering)) => Health::Failed {
                     since,
-                    why: SHUTTING_DOWN.into(),
+                    why: lingering.message(),
                 },
-                health => health,
+                (health, _) => health,
             };
             server.process = process;
         });
@@ -351,11 +388,15 @@ fn heartbeat_interval(node: &NodeConfig) -> Duration {
     node.heartbeat_interval.min(check_period)
 }
 
-/// Completes when the process exits. Never completes for an unknown process.
-async fn wait_for_exit(mysqld: Option<Arc<Mysqld>>) {
-    match mysqld {
-        Some(mysqld) => mysqld.terminated().await,
-        None => std::future::pending().await,
+/// Completes when the process exits or begins to dump core. Never completes for an unknown process.
+async fn wait_for_exit(mysqld: Option<Arc<Mysqld>>, core_dump_interval: Duration) -> Option<Lingering> {
+    let Some(mysqld) = mysqld else {
+        return std::future::pending().await;
+    };
+
+    tokio::select! {
+        () = mysqld.terminated() => None,
+        () = mysqld.began_core_dump(core_dump_interval) => Some(Lingering::DumpingCore),
     }
 }
 

@@ -30,6 +30,9 @@ impl Fence {
     /// meanwhile, a kill would hit legitimate commits.
     pub async fn escalate(&mut self, budget: Duration, if_blocked: IfBlocked, needed: impl Fn() -> bool) -> Report {
         let mut report = Report::new();
+        if self.is_dumping_core() {
+            return report.succeeded(Fenced::Dead, Duration::ZERO);
+        }
 
         let may_be_contained = if_blocked == IfBlocked::Contain && self.is_read_only_pending().await;
         if may_be_contained {

@@ -17,17 +17,21 @@ use crate::os::programs::command;
 impl Fence {
     /// Runs `fencing.command`, then sends SIGKILL unless mysqld was seen to exit. After SIGKILL the exit is awaited but
     /// not required, because a hung disk would otherwise block the failover.
+    ///
+    /// A process that dumps core is left alone. It runs no more code, and a kill would truncate the core file.
     pub(super) async fn kill_process(&self, mysqld: &Mysqld, attempt: &Attempt<'_>, report: &mut Report) -> Fenced {
         let command_deadline = attempt.deadline(FenceStep::Command);
         let command_timeout = time_until(command_deadline);
 
+        let is_dead = || mysqld.is_dumping_core() || mysqld.has_exited();
+
         // Only an exit after this point is attributed to the fence.
-        let was_alive = !mysqld.has_exited();
+        let was_alive = !is_dead();
         if was_alive && self.run_command(command_timeout, report).await {
             let _ = timeout_at(command_deadline, mysqld.exited()).await;
         }
 
-        if mysqld.has_exited() {
+        if is_dead() {
             if was_alive && self.has_command() {
                 report.killed = Some(mysqld.process_id());
             }
@@ -70,6 +74,12 @@ impl Fence {
             "mysqld is not read-only after {} ms and its pid is unknown (fencing.mysqld_pid_file)",
             budget.as_millis()
         )))
+    }
+
+    /// Returns whether the server is dumping core. That is not so if another mysqld has taken over its socket.
+    pub fn is_dumping_core(&self) -> bool {
+        let mysqld = self.mysqld.borrow().clone();
+        mysqld.is_some_and(|mysqld| mysqld.is_dumping_core() && !self.socket_has_new_owner(&mysqld))
     }
 
     /// Returns whether another mysqld now owns the socket, as after a restore to a new disk while the old one hangs.

@@ -17,8 +17,8 @@ pub enum Fenced {
     ///
     /// [`PROOF_INTERVAL`]: mysql_ha_core::fencing::containment::PROOF_INTERVAL
     Contained,
-    /// The process has exited, has closed all sockets during a shutdown, or was sent SIGKILL. A killed process runs no
-    /// more code, even if disk I/O delays its exit.
+    /// The process has exited, is dumping core, has closed all sockets during a shutdown, or was sent SIGKILL. A killed
+    /// process runs no more code, even if disk I/O delays its exit.
     Dead,
     /// The fence is unconfirmed. **The server may be writable.**
     Failed(Message),

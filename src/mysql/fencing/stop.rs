@@ -24,7 +24,6 @@ use super::fence::Fence;
 use super::report::{Fenced, Report};
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::replication::semisync::waiting_commits;
-use crate::os::mysqld::process::Mysqld;
 use mysql_ha_core::fencing::containment::IfBlocked;
 use mysql_ha_core::fencing::escalation::FenceStep;
 use mysql_ha_core::model::message::Message;
@@ -38,7 +37,7 @@ pub enum Stop {
     Ready,
     /// mysqld was killed so that waiting commits could not return OK. Contains the reason.
     Killed(String),
-    /// mysqld has already exited.
+    /// mysqld has already exited, or is dumping core.
     Gone,
     /// mysqld could not be checked for waiting commits, or could not be killed.
     NotSafe(Message),
@@ -66,15 +65,19 @@ impl Fence {
 
     /// Kills mysqld if commits wait for an acknowledgement. With `may_wait`, also kills it if it does not respond.
     async fn kill_if_commits_wait(&mut self, attempt: &Attempt<'_>, may_wait: bool, report: &mut Report) -> Stop {
-        let has_exited = || attempt.mysqld.is_some_and(Mysqld::has_exited);
-        if has_exited() {
+        let is_gone = || {
+            attempt
+                .mysqld
+                .is_some_and(|mysqld| mysqld.is_dumping_core() || mysqld.has_exited())
+        };
+        if is_gone() {
             return Stop::Gone;
         }
 
         let why = match self.count_waiting_commits().await {
             Ok(0) => return Stop::Ready,
             Ok(waiting) => format!("{waiting} commit(s) never received a semi-sync acknowledgement"),
-            Err(_) if has_exited() => return Stop::Gone,
+            Err(_) if is_gone() => return Stop::Gone,
             Err(MysqlError::NoProcessList { .. }) if !may_wait => return Stop::Ready,
             Err(MysqlError::Timeout { .. } | MysqlError::Lost { .. }) if may_wait => {
                 "mysqld did not respond and may have had unacknowledged commits".to_owned()

@@ -10,6 +10,8 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::select_all;
@@ -311,7 +313,7 @@ impl Mysqld {
         dying || self.has_exited()
     }
 
-    /// Waits until [`Mysqld::is_terminated`].
+    /// Waits until [`Mysqld::is_terminated`], and any core dump is complete.
     pub async fn terminated(&self) {
         let thread_exits = self.threads.iter().map(|thread| self.killed_with(thread).boxed());
         let process_exit = self.exited().boxed();
@@ -321,6 +323,36 @@ impl Mysqld {
     /// Waits until `thread` exits together with the whole process. Never returns if only the thread exits.
     async fn killed_with(&self, thread: &AsyncFd<OwnedFd>) {
         if thread.readable().await.is_err() || !self.is_terminated().await {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Returns whether the process has crashed and the kernel is dumping its core. It then runs no more code, but keeps
+    /// its sockets and file locks (`docs/internals/hazards.md#43-core-dump`).
+    pub fn is_dumping_core(&self) -> bool {
+        // After an exit, the pid may belong to another process.
+        procfs::is_dumping_core(self.pid) && !self.has_exited()
+    }
+
+    /// Waits until [`Mysqld::is_dumping_core`]. Never returns if the process exits before a dump is seen.
+    ///
+    /// Checks every `interval`. No pidfd reports a dump, because the threads exit only when it is complete.
+    pub async fn began_core_dump(&self, interval: Duration) {
+        let pid = self.pid;
+
+        // A thread polls without waking the runtime. It stops when this future, and with it the sender, is dropped.
+        let (_sender, cancelled) = mpsc::channel::<()>();
+        let polling = spawn_blocking(move || {
+            while !procfs::is_dumping_core(pid) {
+                if cancelled.recv_timeout(interval) != Err(RecvTimeoutError::Timeout) {
+                    return false;
+                }
+            }
+            true
+        });
+
+        let saw_dump = polling.await.unwrap_or(false);
+        if !saw_dump || self.has_exited() {
             std::future::pending::<()>().await;
         }
     }
@@ -554,10 +586,22 @@ mod tests {
         thread.join().unwrap();
         drop(watched.threads[0].readable().await.unwrap());
         assert!(
-            tokio::time::timeout(std::time::Duration::from_millis(100), watched.terminated())
+            tokio::time::timeout(Duration::from_millis(100), watched.terminated())
                 .await
                 .is_err()
         );
+    }
+
+    #[tokio::test]
+    async fn neither_a_pause_nor_a_kill_is_a_core_dump() {
+        let child = sleeper();
+        let watched = watch(&child);
+        let interval = Duration::from_millis(10);
+        for signal in [Signal::STOP, Signal::KILL] {
+            rustix::process::kill_process(watched.pid, signal).unwrap();
+            let began = tokio::time::timeout(interval * 3, watched.began_core_dump(interval)).await;
+            assert!(began.is_err() && !watched.is_dumping_core());
+        }
     }
 
     #[tokio::test]

@@ -17,11 +17,9 @@
 use std::time::Duration;
 
 use crate::model::message::Message;
-use crate::model::server::{Health, Process};
+use crate::model::server::{Health, Lingering, Process};
 use crate::model::time::Moment;
 
-/// The explanation in [`Health`] after [`Outcome::ShuttingDown`].
-pub const SHUTTING_DOWN: &str = "mysqld is shutting down";
 /// The explanation in [`Health`] between a restart of mysqld and its first answer.
 pub(crate) const STARTED: &str = "mysqld has started but has not responded yet";
 
@@ -77,7 +75,7 @@ pub enum Outcome {
         /// The account is at fault, rather than a limit, TLS or a privilege.
         login_denied: bool,
     },
-    /// The process that we watched has exited, or has closed all its sockets in order to exit.
+    /// The process that we watched has exited, or is [`Lingering`].
     Exited,
     /// A new process is listening on the socket.
     NewProcess,
@@ -134,7 +132,7 @@ impl FailureDetector {
             Outcome::Slow { why } => self.progressed(Health::Slow { why }),
             Outcome::Stalled { why } => self.stalled(Health::Slow { why: why.clone() }, why, now),
             Outcome::ShuttingDown => {
-                let why = Message::new(SHUTTING_DOWN);
+                let why = Lingering::ShuttingDown.message();
                 self.stalled(Health::Unreachable { why: why.clone() }, why, now);
             }
             Outcome::Failure { why } => self.failed(why, now),

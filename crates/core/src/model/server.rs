@@ -44,8 +44,8 @@ pub struct Server {
     pub login_denied: bool,
     /// The process behind the socket.
     pub process: Process,
-    /// mysqld counts as exited because it has closed all sockets, but its process still runs.
-    pub lingering: bool,
+    /// Why mysqld counts as exited although its process still exists.
+    pub lingering: Option<Lingering>,
     /// The last complete probe result, and when that probe started.
     pub facts: Option<(ServerFacts, Moment)>,
     /// When that result arrived.
@@ -235,11 +235,31 @@ pub enum Process {
     Alive,
     /// A new process that has not answered yet. The last probe result describes its predecessor.
     Started,
-    /// Certainly gone: the process has exited or closed all its sockets, and no other has answered since.
+    /// Certainly gone: the process has exited or is [`Lingering`], and no other has answered since.
     Exited {
         /// When the exit was detected.
         at: Moment,
     },
+}
+
+/// What a mysqld that can never answer a client again is doing before its process exits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Lingering {
+    /// It is finishing a clean shutdown, and has closed all sockets.
+    ShuttingDown,
+    /// It has crashed, and the kernel is writing its core file.
+    DumpingCore,
+}
+
+impl Lingering {
+    /// Describes the state to an operator.
+    pub fn message(self) -> Message {
+        match self {
+            Self::ShuttingDown => Message::new("mysqld is shutting down"),
+            Self::DumpingCore => Message::new("mysqld has crashed and is dumping core")
+                .with_hint("let it exit before you start it again, because a kill truncates the core file"),
+        }
+    }
 }
 
 /// A heartbeat whose commit has returned.

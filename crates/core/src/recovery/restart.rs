@@ -37,7 +37,6 @@ use std::time::Duration;
 use crate::context::Context;
 use crate::decision::Outcome;
 use crate::eligibility::policy;
-use crate::health::detector::SHUTTING_DOWN;
 use crate::message::record_incident;
 use crate::model::action::Action;
 use crate::model::message::Message;
@@ -156,8 +155,8 @@ const EXITED: &str = "mysqld is not running";
 
 /// Returns a message that mysqld is down, with a hint on how to start it.
 pub(crate) fn describe_exit(ctx: &Context<'_>) -> Message {
-    if ctx.view.server.lingering {
-        return SHUTTING_DOWN.into();
+    if let Some(lingering) = ctx.view.server.lingering {
+        return lingering.message();
     }
     // The agent will start it, and reports that separately.
     if down_by_fence(ctx).is_some() {

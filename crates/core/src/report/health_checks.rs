@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use crate::context::Context;
 use crate::decision::Decision;
-use crate::health::detector::{SHUTTING_DOWN, STARTED};
+use crate::health::detector::STARTED;
 use crate::model::duration::written;
 use crate::model::facts::ServerFacts;
 use crate::model::message::Message;
 use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
 use crate::model::records::{MemberState, Role};
-use crate::model::server::{Health, Process, Server};
+use crate::model::server::{Health, Lingering, Process, Server};
 use crate::model::time::Moment;
 use crate::model::view::View;
 use crate::verification;
@@ -87,8 +87,10 @@ impl<'a> HealthCheck<'a> {
     /// Returns the last probe's facts if they are fresh and mysqld has not exited since.
     fn fresh_facts(&self) -> Result<&'a ServerFacts, Message> {
         match self.server.process {
-            Process::Exited { .. } if self.server.lingering => return Err(SHUTTING_DOWN.into()),
-            Process::Exited { .. } => return Err("mysqld has exited".into()),
+            Process::Exited { .. } => {
+                let lingering = self.server.lingering.map(Lingering::message);
+                return Err(lingering.unwrap_or_else(|| "mysqld has exited".into()));
+            }
             Process::Started => return Err(STARTED.into()),
             Process::Alive | Process::Unknown => {}
         }

@@ -8,7 +8,7 @@ use mysql_ha_core::model::action::Action;
 use mysql_ha_core::model::records::{Lease, Mode, Role};
 use mysql_ha_core::model::rejoin::CloneRecord;
 use mysql_ha_core::model::rule::Rule;
-use mysql_ha_core::model::server::{Health, Process};
+use mysql_ha_core::model::server::{Health, Lingering, Process};
 use mysql_ha_core::model::snapshot::Node;
 use mysql_ha_core::model::unit::{Start, Termination, Terminator, Unit, UnitObservation};
 
@@ -223,6 +223,22 @@ fn clone_hint_says_whether_the_agent_may_start_mysqld() {
         .detail
         .to_string();
     assert!(detail.ends_with("the agent will not start it"), "{detail}");
+}
+
+#[test]
+fn each_role_reports_a_core_dump_and_does_not_advise_a_start() {
+    for world in [primary(), replica(), vacant()] {
+        let mut world = down(world, Terminator::Fence).with(|w| {
+            w.view.server.termination = None;
+            w.view.server.lingering = Some(Lingering::DumpingCore);
+        });
+
+        let detail = world.step().outcome.detail.to_string();
+        assert!(
+            detail.contains("is dumping core") && !detail.contains("systemctl"),
+            "{detail}"
+        );
+    }
 }
 
 /// If the agent will not start mysqld, `status` must say who should.

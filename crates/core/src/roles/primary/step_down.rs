@@ -147,11 +147,12 @@ fn mysqld_exited(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) -> O
 
     // If our fence killed mysqld, record the original failure as the cause.
     let cause = ctx.view.server.exit_cause();
-    let text = match cause {
-        Reason::MysqlDown if ctx.view.server.lingering => "mysqld is shutting down; releasing the lease".to_owned(),
-        Reason::MysqlDown => "mysqld is not running; releasing the lease".to_owned(),
-        _ => format!("mysqld was stopped by a fence ({cause}); releasing the lease"),
+    let state = match (cause, ctx.view.server.lingering) {
+        (Reason::MysqlDown, Some(lingering)) => lingering.message(),
+        (Reason::MysqlDown, None) => Message::new("mysqld is not running"),
+        _ => Message::new(format!("mysqld was stopped by a fence ({cause})")),
     };
+    let text = state.map_text(|state| format!("{state}; releasing the lease"));
 
     let ops = release_ops(ctx, term.topology, cause, term.lease.writes_enabled)?;
     let outcome = Outcome::wait(Role::Replica, cause, text);
