@@ -77,6 +77,11 @@ impl InFlight {
         driver::contained(conn.query_map(sql, |row| map(Row(row)))).await
     }
 
+    async fn ping(&mut self) -> mysql_async::Result<()> {
+        let conn = self.0.as_mut().expect("the connection is present until finish()");
+        driver::contained(conn.ping()).await
+    }
+
     /// Returns the connection without closing it.
     fn finish(mut self) -> Conn {
         self.0.take().expect("the connection is present until finish()")
@@ -184,16 +189,7 @@ impl Connection {
         limit: Duration,
         map: impl FnMut(Row) -> T + Send,
     ) -> Result<Vec<T>, MysqlError> {
-        let Some(conn) = self.conn.take() else {
-            return Err(MysqlError::Lost {
-                at: self.at.clone(),
-                why: "closed after an earlier failure".into(),
-            });
-        };
-
-        // Put the connection back only after a response. Cancelling this future then closes it instead of leaving a
-        // response pending.
-        let mut conn = InFlight(Some(conn));
+        let mut conn = self.begin_request()?;
         let query = async {
             conn.query(sql, map)
                 .await
@@ -201,6 +197,36 @@ impl Connection {
         };
         let result = within(limit, &self.at, query).await;
 
+        self.end_request(conn, result)
+    }
+
+    /// Checks with `COM_PING` that the session still exists. The server runs no statement, and writes to no log.
+    pub(super) async fn ping(&mut self, limit: Duration) -> Result<(), MysqlError> {
+        let mut conn = self.begin_request()?;
+        let ping = async {
+            conn.ping()
+                .await
+                .map_err(|error| MysqlError::of(error, &self.at, false))
+        };
+        let result = within(limit, &self.at, ping).await;
+
+        self.end_request(conn, result)
+    }
+
+    /// Takes the driver's connection until the response has arrived. Cancelling the request then closes it instead of
+    /// leaving a response pending.
+    fn begin_request(&mut self) -> Result<InFlight, MysqlError> {
+        match self.conn.take() {
+            Some(conn) => Ok(InFlight(Some(conn))),
+            None => Err(MysqlError::Lost {
+                at: self.at.clone(),
+                why: "closed after an earlier failure".into(),
+            }),
+        }
+    }
+
+    /// Puts the driver's connection back unless it is broken, and passes `result` on.
+    fn end_request<T>(&mut self, conn: InFlight, result: Result<T, MysqlError>) -> Result<T, MysqlError> {
         let is_broken = result.as_ref().is_err_and(MysqlError::is_connection_broken);
         if !is_broken {
             self.conn = Some(conn.finish());

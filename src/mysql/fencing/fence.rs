@@ -45,6 +45,13 @@ pub fn keepalive_timeout(remaining: Duration, uses: u32) -> Option<Duration> {
     Some(limit)
 }
 
+/// The sessions of a fence's three connections, and what they are set up for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Sessions {
+    ids: [u32; 3],
+    has_lease: bool,
+}
+
 /// Executes the fencing escalation on dedicated connections.
 #[derive(Debug)]
 pub struct Fence {
@@ -61,6 +68,10 @@ pub struct Fence {
     pub(super) disconnected: BTreeSet<u64>,
     /// See [`Fence::set_has_lease`].
     has_lease: bool,
+    /// The sessions that [`Fence::keep_open`] has set up.
+    prepared: Option<Sessions>,
+    /// The index of the connection that was pinged last.
+    last_pinged: usize,
     /// Inspects, kills and verifies.
     pub(super) control_conn: LazyConnection,
     /// The current mysqld process, if known.
@@ -80,6 +91,8 @@ impl Fence {
             disconnect: Job::new(LazyConnection::new(target.clone())),
             disconnected: BTreeSet::new(),
             has_lease: false,
+            prepared: None,
+            last_pinged: 0,
             control_conn: LazyConnection::new(target.clone()),
             mysqld,
         }
@@ -112,7 +125,8 @@ impl Fence {
         self.command.is_some()
     }
 
-    /// Pings the connections, opening them if necessary. Call it regularly while idle.
+    /// Pings one of the connections in turn. If any is lost or new, checks all of them and opens them as necessary.
+    /// Call it regularly while idle.
     ///
     /// # Errors
     /// See [`MysqlError`]. A fence would then have to connect first.
@@ -121,6 +135,53 @@ impl Fence {
         let _ = self.is_read_only_pending().await;
         let _ = self.collect_disconnected(Duration::ZERO).await;
 
+        if self.prepared.is_some() && self.prepared == self.sessions() {
+            match self.ping_next(limit).await {
+                // Whatever has ended this session has probably ended the others too.
+                Err(MysqlError::Lost { .. }) => {}
+                result => return result,
+            }
+        }
+
+        self.prepared = None;
+        let result = self.prepare_all(limit).await;
+        if result.is_ok() {
+            self.prepared = self.sessions();
+        }
+        result.or_empty_if(MysqlError::is_denied)
+    }
+
+    /// Returns the current sessions, or `None` if a connection is closed or in use.
+    fn sessions(&self) -> Option<Sessions> {
+        let read_only = self.read_only.idle()?.id()?;
+        let disconnect = self.disconnect.idle()?.id()?;
+
+        Some(Sessions {
+            ids: [read_only, disconnect, self.control_conn.id()?],
+            has_lease: self.has_lease,
+        })
+    }
+
+    /// Pings the connection whose turn it is.
+    async fn ping_next(&mut self, limit: Duration) -> Result<(), MysqlError> {
+        let (Some(mut read_only), Some(mut disconnect)) = (self.read_only.idle(), self.disconnect.idle()) else {
+            return Ok(());
+        };
+        // A job that has to reconnect needs the current password.
+        read_only.retarget(self.control_conn.target().clone());
+        disconnect.retarget(self.control_conn.target().clone());
+
+        self.last_pinged = (self.last_pinged + 1) % 3;
+        let conn = match self.last_pinged {
+            0 => &mut *read_only,
+            1 => &mut *disconnect,
+            _ => &mut self.control_conn,
+        };
+        conn.open(limit).await?.ping(limit).await
+    }
+
+    /// Runs a statement on each idle connection, which opens it if necessary.
+    async fn prepare_all(&mut self, limit: Duration) -> Result<(), MysqlError> {
         let ping = if self.has_lease {
             "SET SESSION sql_log_off = ON"
         } else {
@@ -133,10 +194,7 @@ impl Fence {
         );
         let control = self.control_conn.run(ping, limit).await;
 
-        control
-            .and(read_only)
-            .and(disconnect)
-            .or_empty_if(MysqlError::is_denied)
+        control.and(read_only).and(disconnect)
     }
 
     /// Waits up to `limit` for a pending disconnect job, and remembers the sessions that it killed. Returns the job's

@@ -455,6 +455,31 @@ async fn a_reload_changes_the_account_and_not_the_server() {
     assert_eq!(fence.read_state(LONG).await.unwrap().uuid, server.uuid().await);
 }
 
+#[tokio::test]
+#[ignore = "needs servers"]
+async fn keepalives_replace_killed_connections() {
+    const SESSIONS: &str = "FROM performance_schema.processlist WHERE USER = 'agent'";
+    let count = format!("(SELECT COUNT(*) {SESSIONS})");
+    let server = Server::start().await;
+    let mut fence = fence_of(&server, true).await;
+
+    server.kill_sessions_of("agent").await;
+    server.until(&format!("{count} = 0")).await;
+    fence.keep_open(LONG).await.unwrap();
+    assert_eq!(server.value(&count).await, "3");
+
+    for _ in 0..3 {
+        let oldest = server.value(&format!("(SELECT MIN(ID) {SESSIONS})")).await;
+        server.root_runs(&[&format!("KILL {oldest}")]).await;
+        server.until(&format!("{count} = 2")).await;
+
+        for _ in 0..3 {
+            fence.keep_open(LONG).await.unwrap();
+        }
+        assert_eq!(server.value(&count).await, "3");
+    }
+}
+
 /// `fencing.command` runs first. SIGKILL follows if it fails, hangs or falsely reports success.
 #[tokio::test]
 #[ignore = "needs servers"]
