@@ -58,7 +58,8 @@ fn session_settings(lock_wait: u64) -> String {
         "SET SESSION autocommit=1, sql_mode='', time_zone='+00:00', max_execution_time=0, wait_timeout={WAIT_TIMEOUT}, \
          innodb_lock_wait_timeout=1, lock_wait_timeout={lock_wait}, sql_quote_show_create=1, \
          sql_select_limit=18446744073709551615, sql_big_selects=1, sql_safe_updates=0, completion_type='NO_CHAIN', \
-         transaction_read_only=0, /*!80021 optimizer_switch='subquery_to_derived=off', */ {UTF8}"
+         transaction_read_only=0, group_concat_max_len=1048576, \
+         /*!80021 optimizer_switch='subquery_to_derived=off', */ {UTF8}"
     )
 }
 

@@ -5,27 +5,38 @@
 //! is therefore in one of the two. In the opposite order, an acknowledged write that is applied and purged between the
 //! reads would be in neither. Transactions that arrive between the reads may be missed, so callers that need a final
 //! set stop the IO thread first.
+//!
+//! **A repeated reading combines its queries** into one `SELECT` without `FROM`, whose columns MySQL evaluates from
+//! left to right. If the server rejects that statement or aborts it as too slow, the queries run one by one. Only their
+//! errors are interpreted.
 
 mod filters;
+pub(super) mod log_bytes;
 mod replica_status;
+mod replicas;
+mod semi_sync;
 pub mod setup;
 
 use std::time::{Duration, Instant};
 
 use mysql_ha_core::eligibility::filters::heartbeat_not_logged;
-use mysql_ha_core::model::facts::{SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts, ServerFiles};
+use mysql_ha_core::health::write_progress::LogBytes;
+use mysql_ha_core::model::facts::{DumpThread, SemiSync, ServerFacts, ServerFiles};
+use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::message::Message;
 
-use super::connection::dialect::{Flavor, SemiSync as Generation};
+use super::connection::dialect::Flavor;
 use super::connection::error::{MysqlError, code};
 use super::connection::queries::owned;
 use super::connection::{Connection, LazyConnection, Row, identifier, literal, within};
 use super::replication::channel::{Channels, classify};
 use super::replication::heartbeat_table::WRITER;
-use super::replication::semisync::{INFINITE_TIMEOUT, restarts_read_only};
+use super::replication::semisync::restarts_read_only;
 use super::sessions::dump_threads;
 use filters::{global_filters, log_filters};
 use replica_status::{applier_row_operations, diagnosed_channel, is_on_last_ack_connection};
+use replicas::{CONNECTIONS, Replicas};
+use semi_sync::Plugins;
 
 pub(super) use replica_status::{FATAL_ERROR, RELAY_LOG_ERRORS};
 pub(crate) use replica_status::{channel, io_state};
@@ -39,7 +50,7 @@ pub enum Reading {
 }
 
 /// Global variables that are cheap to read.
-const GLOBALS: &str = "SELECT @@global.gtid_owned AS owned, @@global.gtid_executed AS executed, \
+const GLOBALS: &str = "@@global.gtid_owned AS owned, @@global.gtid_executed AS executed, \
      @@global.gtid_purged AS purged, @@server_uuid AS server_uuid, @@server_id AS server_id, \
      @@version AS version, @@version_comment AS comment, @@global.read_only AS read_only, \
      @@global.super_read_only AND @@global.read_only AS super_read_only, \
@@ -47,6 +58,14 @@ const GLOBALS: &str = "SELECT @@global.gtid_owned AS owned, @@global.gtid_execut
      @@global.log_bin AS log_bin, @@global.log_replica_updates AS log_replica_updates, \
      @@global.sync_binlog = 1 AND @@global.innodb_flush_log_at_trx_commit = 1 AS synced, \
      @@global.replica_preserve_commit_order AS in_order, @@global.performance_schema AS performance_schema";
+
+/// Whether `SHOW REPLICA STATUS` would certainly be empty.
+const NO_CHANNELS: &str = "@@global.performance_schema \
+     AND NOT EXISTS (SELECT 1 FROM performance_schema.replication_connection_configuration) AS no_channels";
+
+/// The executed GTIDs that have the server's own UUID. The whole set can be large.
+const OWN_GTIDS: &str = "GTID_SUBTRACT(@@global.gtid_executed, \
+     GTID_SUBTRACT(@@global.gtid_executed, CONCAT(@@server_uuid, ':1-9223372036854775806'))) AS executed";
 
 /// Suffix of the incarnation when mysqld's process is unknown, as over TCP.
 pub(crate) const UNKNOWN: &str = "/unknown";
@@ -80,6 +99,41 @@ const SETTINGS_AGE: Duration = Duration::from_secs(10);
 pub struct Reader {
     schema: String,
     settings: Option<Settings>,
+    /// `None` unless the last reading was complete, including the heartbeat's age.
+    previous: Option<Previous>,
+}
+
+/// What the last reading has found. The next one builds its combined statement from this, and verifies each part.
+#[derive(Debug)]
+struct Previous {
+    incarnation: String,
+    has_channels: bool,
+    plugins: Plugins,
+    /// See [`read_heartbeat`].
+    writer: String,
+    replicas: Replicas,
+    /// Only a combined statement reads these.
+    log_bytes: Option<LogBytes>,
+}
+
+/// The result of a combined statement, and what that statement has assumed.
+struct Combined {
+    row: Row,
+    assumed: Previous,
+}
+
+/// A primary's state after a commit.
+pub(super) struct AfterCommit {
+    /// See [`OWN_GTIDS`].
+    pub(super) own_gtids: GtidSet,
+    /// `None` if it is unknown, or was not requested.
+    pub(super) acks: Option<AckState>,
+}
+
+/// Who must and who can acknowledge.
+pub(super) struct AckState {
+    pub(super) semi_sync: SemiSync,
+    pub(super) dump_threads: Vec<DumpThread>,
 }
 
 #[derive(Debug, Clone)]
@@ -91,8 +145,7 @@ struct Settings {
     row: Row,
     log_filters: Vec<String>,
     global_filters: Vec<String>,
-    source_side: Option<Generation>,
-    replica_side: Option<Generation>,
+    plugins: Plugins,
 }
 
 /// Reads the server once, for subcommands. The incarnation is left empty.
@@ -107,6 +160,7 @@ impl Reader {
         Self {
             schema: schema.to_owned(),
             settings: None,
+            previous: None,
         }
     }
 
@@ -115,10 +169,56 @@ impl Reader {
         self.settings = None;
     }
 
-    /// Reads only the semi-sync state. Returns `None` on failure, or if the plugin names are not cached.
-    pub(crate) async fn semi_sync(&self, connection: &mut Connection, limit: Duration) -> Option<SemiSync> {
-        let settings = self.settings.as_ref()?;
-        read_semi_sync(connection, settings, limit).await.ok()
+    /// Returns the log counters, if the last reading has included them.
+    pub(super) fn log_bytes(&self) -> Option<LogBytes> {
+        self.previous.as_ref()?.log_bytes
+    }
+
+    /// Reads what shows whether a commit was logged and, if `with_acks`, acknowledged. Returns `None` on failure.
+    pub(super) async fn after_commit(
+        &self,
+        conn: &mut LazyConnection,
+        with_acks: bool,
+        limit: Duration,
+    ) -> Option<AfterCommit> {
+        if with_acks && let Some(previous) = &self.previous {
+            let columns = format!("{OWN_GTIDS}, {CONNECTIONS}, {}", previous.plugins.columns());
+            match conn.row(&select_within(limit / 4, &columns), limit).await {
+                Ok(row) if previous.replicas.are_confirmed_by(&row) => {
+                    return Some(AfterCommit {
+                        own_gtids: row.text("executed")?.parse().ok()?,
+                        acks: Some(AckState {
+                            semi_sync: previous.plugins.parse(&row),
+                            dump_threads: previous.replicas.dump_threads.clone(),
+                        }),
+                    });
+                }
+                Ok(_) | Err(MysqlError::Server { .. }) => {}
+                Err(_) => return None,
+            }
+        }
+
+        let row = conn.row(&format!("SELECT {OWN_GTIDS}"), limit).await.ok()?;
+        let own_gtids: GtidSet = row.text("executed")?.parse().ok()?;
+        let acks = if with_acks {
+            self.ack_state(conn, limit).await
+        } else {
+            None
+        };
+        Some(AfterCommit { own_gtids, acks })
+    }
+
+    /// Returns `None` on failure, or if the plugin names are not cached.
+    async fn ack_state(&self, conn: &mut LazyConnection, limit: Duration) -> Option<AckState> {
+        let plugins = self.settings.as_ref()?.plugins;
+        let connection = conn.open(limit).await.ok()?;
+
+        let dump_threads = dump_threads::read(connection, limit).await.ok()?;
+        let semi_sync = plugins.read(connection, limit).await.ok()?;
+        Some(AckState {
+            semi_sync,
+            dump_threads,
+        })
     }
 
     /// Reads the server within a total of `limit`. `incarnation` identifies the mysqld process.
@@ -143,14 +243,20 @@ impl Reader {
         lock_wait: Duration,
     ) -> Result<Reading, MysqlError> {
         // The order of these two reads matters. See the module's documentation.
-        let status = replica_status::read(connection, limit).await?;
-        let globals = match connection.row(GLOBALS, limit).await {
-            Ok(row) => row,
-            Err(error @ MysqlError::Server { .. }) => return diagnose_unsupported(connection, error, limit).await,
-            Err(error) => return Err(error),
+        let (status, combined) = self
+            .read_status_and_combined(connection, incarnation, limit, lock_wait)
+            .await?;
+        let globals = match &combined {
+            Some(combined) => combined.row.clone(),
+            None => match connection.row(&format!("SELECT {GLOBALS}"), limit).await {
+                Ok(row) => row,
+                Err(error @ MysqlError::Server { .. }) => return diagnose_unsupported(connection, error, limit).await,
+                Err(error) => return Err(error),
+            },
         };
         let mut settings = self.current_settings(connection, incarnation, limit).await?;
 
+        let has_channels = !status.is_empty();
         let Channels { managed, extra } = classify(connection, status, &self.schema, limit).await?;
         let mut channel = match &managed {
             Some(row) => {
@@ -164,19 +270,24 @@ impl Reader {
             return Ok(Reading::Unsupported(why));
         }
 
-        let replicas = replica_uuids(connection, limit).await?;
-        let semi_sync = match read_semi_sync(connection, &settings, limit).await {
-            // A plugin was uninstalled since the settings were cached.
-            Err(error) if error.code() == Some(code::UNKNOWN_VARIABLE) => {
-                settings = read_settings(connection, incarnation, self.settings.as_ref(), limit).await?;
-                read_semi_sync(connection, &settings, limit).await?
-            }
-            result => result?,
+        let semi_sync = match &combined {
+            Some(Combined { row, assumed }) if assumed.plugins == settings.plugins => settings.plugins.parse(row),
+            _ => self.read_semi_sync(connection, &mut settings, limit).await?,
+        };
+        let replicas = match &combined {
+            Some(Combined { row, assumed }) if assumed.replicas.are_confirmed_by(row) => assumed.replicas.clone(),
+            _ => Replicas::read(connection, limit).await?,
         };
 
         let server_uuid = globals.text_or_empty("server_uuid");
-        let writer = channel.as_ref().map_or(&server_uuid, |channel| &channel.source_uuid);
-        let heartbeat_table = read_heartbeat(connection, &self.schema, writer, limit, lock_wait).await?;
+        let writer = channel
+            .as_ref()
+            .map_or(&server_uuid, |channel| &channel.source_uuid)
+            .clone();
+        let heartbeat_table = match &combined {
+            Some(Combined { row, assumed }) if assumed.writer == writer => Some(HeartbeatTable::of(row)),
+            _ => read_heartbeat(connection, &self.schema, &writer, limit, lock_wait).await?,
+        };
         let uptime = uptime_of_unknown_process(connection, incarnation, limit).await?;
 
         let executed = globals.gtids("executed", connection.at())?;
@@ -207,8 +318,8 @@ impl Reader {
             log_filters: settings.log_filters.clone(),
             heartbeat_not_logged: heartbeat_not_logged(&settings.log_filters, &self.schema),
             global_filters: settings.global_filters.clone(),
-            replicas,
-            dump_threads: dump_threads::read(connection, limit).await?,
+            replicas: replicas.registered.clone(),
+            dump_threads: replicas.dump_threads.clone(),
             incarnation: incarnation.to_owned(),
             relay_log_recovery: settings.row.is_on("relay_log_recovery"),
             synced_commits: globals.is_on("synced") && !settings.row.is_on("unsafe_innodb"),
@@ -220,8 +331,77 @@ impl Reader {
             on_last_ack_connection: is_on_last_ack_connection(connection, semi_sync, limit).await?,
         };
 
+        // While the heartbeat table is missing or locked, a combined statement would only waste time.
+        if facts.heartbeat_age.is_some() {
+            self.previous = Some(Previous {
+                incarnation: incarnation.to_owned(),
+                has_channels,
+                plugins: settings.plugins,
+                writer,
+                replicas,
+                log_bytes: combined.map(|combined| log_bytes::parse(&combined.row)),
+            });
+        }
         self.settings = Some(settings);
         Ok(Reading::Facts(Box::new(facts)))
+    }
+
+    /// Returns the rows of `SHOW REPLICA STATUS`, and the result of a combined statement after it if that is possible.
+    async fn read_status_and_combined(
+        &mut self,
+        connection: &mut Connection,
+        incarnation: &str,
+        limit: Duration,
+        lock_wait: Duration,
+    ) -> Result<(Vec<Row>, Option<Combined>), MysqlError> {
+        let Some(assumed) = self
+            .previous
+            .take()
+            .filter(|previous| previous.incarnation == incarnation)
+        else {
+            return Ok((replica_status::read(connection, limit).await?, None));
+        };
+
+        let mut status = Vec::new();
+        let mut columns = Vec::new();
+        if assumed.has_channels {
+            status = replica_status::read(connection, limit).await?;
+        } else {
+            columns.push(NO_CHANNELS.to_owned());
+        }
+        columns.extend([
+            GLOBALS.to_owned(),
+            assumed.plugins.columns(),
+            CONNECTIONS.to_owned(),
+            heartbeat_age(&self.schema, &assumed.writer),
+            log_bytes::COLUMNS.to_owned(),
+        ]);
+
+        let sql = select_within(lock_wait, &columns.join(", "));
+        match connection.row(&sql, limit).await {
+            Ok(row) if assumed.has_channels || row.is_on("no_channels") => {
+                Ok((status, Some(Combined { row, assumed })))
+            }
+            Ok(_) | Err(MysqlError::Server { .. }) => Ok((replica_status::read(connection, limit).await?, None)),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Reads the semi-sync state. Replaces `settings` if a plugin was uninstalled since they were cached.
+    async fn read_semi_sync(
+        &self,
+        connection: &mut Connection,
+        settings: &mut Settings,
+        limit: Duration,
+    ) -> Result<SemiSync, MysqlError> {
+        match settings.plugins.read(connection, limit).await {
+            Err(error) if error.code() == Some(code::UNKNOWN_VARIABLE) => {
+                let fresh = read_settings(connection, &settings.incarnation, self.settings.as_ref(), limit).await?;
+                *settings = fresh;
+                settings.plugins.read(connection, limit).await
+            }
+            result => result,
+        }
     }
 
     /// Returns the cached settings if they are still valid, and otherwise reads them.
@@ -244,89 +424,17 @@ impl Settings {
     /// Returns whether these cached settings may still be used for the mysqld process `incarnation`.
     fn is_valid_for(&self, incarnation: &str) -> bool {
         // Do not cache an incomplete setup. Another connection may be about to fix it.
-        let has_both_plugins = self.source_side.is_some() && self.replica_side.is_some();
-        let is_complete = has_both_plugins && self.row.is_on("restarts_closed");
+        let is_complete = self.plugins.has_both() && self.row.is_on("restarts_closed");
 
         is_complete && self.incarnation == incarnation && self.read_at.elapsed() < SETTINGS_AGE
     }
 }
 
-/// Reads the semi-sync variables by name. That takes 0.5 ms, against 1.2 ms for a lookup in performance_schema (9.7,
-/// `SHOW PROFILES`).
-async fn read_semi_sync(
-    connection: &mut Connection,
-    settings: &Settings,
-    limit: Duration,
-) -> Result<SemiSync, MysqlError> {
-    let mut columns = Vec::new();
-    if let Some(generation) = settings.source_side {
-        columns.push(source_columns(generation));
-    }
-    if let Some(generation) = settings.replica_side {
-        columns.push(replica_columns(generation));
-    }
-    if columns.is_empty() {
-        return Ok(SemiSync::default());
-    }
-
-    // Read both statuses in one query, because each query gathers all status variables.
-    let sql = format!(
-        "SELECT source_status, replica_status, {} FROM (SELECT {} AS source_status, {} AS replica_status \
-         FROM performance_schema.global_status WHERE VARIABLE_NAME LIKE 'Rpl_semi_sync_%_status') AS states",
-        columns.join(", "),
-        status_expression(settings.source_side.map(Generation::source)),
-        status_expression(settings.replica_side.map(Generation::replica)),
-    );
-    let row = connection.row(&sql, limit).await?;
-
-    let mut semi_sync = SemiSync::default();
-    if settings.source_side.is_some() {
-        semi_sync.source = Some(parse_source_side(&row));
-    }
-    if settings.replica_side.is_some() {
-        semi_sync.replica = Some(SemiSyncReplica {
-            enabled: row.is_on("replica_enabled"),
-            active: row.is_on("replica_status"),
-        });
-    }
-    Ok(semi_sync)
-}
-
-/// Returns SQL for the status variable of the plugin with this `prefix`. It yields NULL without a plugin.
-fn status_expression(prefix: Option<&str>) -> String {
-    let name = match prefix {
-        Some(prefix) => format!("'{prefix}_status'"),
-        None => "NULL".to_owned(),
-    };
-    format!("MAX(IF(VARIABLE_NAME = {name}, VARIABLE_VALUE, NULL))")
-}
-
-/// Parses the source plugin's status and its [`source_columns`].
-fn parse_source_side(row: &Row) -> SemiSyncSource {
-    let never_falls_back = row.number("timeout") >= Some(INFINITE_TIMEOUT.into()) && row.is_on("wait_no_replica");
-    let waits_before_commit = row.text_or_empty("wait_point") == "AFTER_SYNC";
-    let aborts_on_log_error = row.text_or_empty("error_action") == "ABORT_SERVER";
-
-    SemiSyncSource {
-        on: row.is_on("source_enabled") && row.is_on("source_status"),
-        count: row.number_as("count").unwrap_or(u32::MAX),
-        strict: never_falls_back && waits_before_commit && aborts_on_log_error,
-    }
-}
-
-/// Returns the select list for the source plugin's variables.
-fn source_columns(generation: Generation) -> String {
-    let prefix = generation.source();
-    let replica = generation.replica_term();
-    format!(
-        "@@global.{prefix}_enabled AS source_enabled, @@global.{prefix}_wait_for_{replica}_count AS count, \
-         @@global.{prefix}_timeout AS timeout, @@global.{prefix}_wait_no_{replica} AS wait_no_replica, \
-         @@global.{prefix}_wait_point AS wait_point, @@global.binlog_error_action AS error_action"
-    )
-}
-
-fn replica_columns(generation: Generation) -> String {
-    format!("@@global.{}_enabled AS replica_enabled", generation.replica())
+/// Returns a query that the server aborts after `limit`. Unlike our own timeout, that keeps the connection usable.
+fn select_within(limit: Duration, columns: &str) -> String {
+    // 0 would disable the timeout.
+    let milliseconds = limit.as_millis().max(1);
+    format!("SELECT /*+ MAX_EXECUTION_TIME({milliseconds}) */ {columns}")
 }
 
 /// Reads the settings from the server. Reuses the binlog filters of `previous` if it is from the same connection.
@@ -355,17 +463,9 @@ async fn read_settings(
         read_at: Instant::now(),
         log_filters,
         global_filters: global_filters(connection, limit).await?,
-        source_side: loaded_generation(&plugins, Generation::source),
-        replica_side: loaded_generation(&plugins, Generation::replica),
+        plugins: Plugins::of(&plugins),
         row,
     })
-}
-
-/// Returns the generation whose `plugin_name` is in the comma-separated `plugins`, or `None` if neither is loaded.
-fn loaded_generation(plugins: &str, plugin_name: fn(Generation) -> &'static str) -> Option<Generation> {
-    [Generation::New, Generation::Old]
-        .into_iter()
-        .find(|generation| plugins.split(',').any(|plugin| plugin == plugin_name(*generation)))
 }
 
 /// Returns where the server keeps its files, given a row of [`SETTINGS`]. See [`ServerFiles::of`] for `None`.
@@ -412,13 +512,6 @@ fn flavor(globals: &Row, group_member: bool) -> Flavor {
     }
 }
 
-/// Returns the UUIDs of the replicas that have registered with the server.
-async fn replica_uuids(connection: &mut Connection, limit: Duration) -> Result<Vec<String>, MysqlError> {
-    let replicas = connection.rows("SHOW REPLICAS", limit).await?;
-    let uuids = replicas.iter().filter_map(|row| row.text("Replica_UUID"));
-    Ok(uuids.filter(|uuid| !uuid.is_empty()).collect())
-}
-
 /// Reads the server's uptime. Returns `None` without asking if `incarnation` already identifies the process.
 async fn uptime_of_unknown_process(
     connection: &mut Connection,
@@ -440,6 +533,26 @@ struct HeartbeatTable {
     age: Option<Duration>,
 }
 
+impl HeartbeatTable {
+    /// Parses a row with [`heartbeat_age`].
+    fn of(row: &Row) -> Self {
+        Self {
+            age: row.number("age").map(Duration::from_micros),
+        }
+    }
+}
+
+/// Returns the column for [`read_heartbeat`].
+fn heartbeat_age(schema: &str, writer: &str) -> String {
+    format!(
+        "(SELECT GREATEST(TIMESTAMPDIFF(MICROSECOND, written_at, UTC_TIMESTAMP(6)), 0) FROM {}.heartbeat \
+         WHERE sequence > 0 ORDER BY ({WRITER} = {} OR written_at < UTC_TIMESTAMP(6) + INTERVAL 1 SECOND \
+         OR epoch = (SELECT MAX(epoch) FROM {0}.heartbeat)) DESC, written_at DESC LIMIT 1) AS age",
+        identifier(schema),
+        literal(writer)
+    )
+}
+
 /// Reads the age of the newest heartbeat, or `None` without a table. `writer` is the UUID of the source, or else of
 /// this server.
 ///
@@ -459,23 +572,11 @@ async fn read_heartbeat(
     lock_wait: Duration,
 ) -> Result<Option<HeartbeatTable>, MysqlError> {
     // A table lock or pending DDL can block this read on a healthy server. The probe must go on, so that its write can
-    // identify the blocker. A server-side timeout keeps the connection usable. 0 would disable it.
-    let wait = lock_wait.as_millis().max(1);
-    let sql = format!(
-        "SELECT /*+ MAX_EXECUTION_TIME({wait}) */ \
-         GREATEST(TIMESTAMPDIFF(MICROSECOND, written_at, UTC_TIMESTAMP(6)), 0) AS age FROM {}.heartbeat \
-         WHERE sequence > 0 ORDER BY ({WRITER} = {} OR written_at < UTC_TIMESTAMP(6) + INTERVAL 1 SECOND \
-         OR epoch = (SELECT MAX(epoch) FROM {0}.heartbeat)) DESC, written_at DESC LIMIT 1",
-        identifier(schema),
-        literal(writer)
-    );
+    // identify the blocker.
+    let sql = select_within(lock_wait, &heartbeat_age(schema, writer));
 
-    match connection.rows(&sql, limit).await {
-        Ok(rows) => {
-            let microseconds = rows.first().and_then(|row| row.number("age"));
-            let age = microseconds.map(Duration::from_micros);
-            Ok(Some(HeartbeatTable { age }))
-        }
+    match connection.row(&sql, limit).await {
+        Ok(row) => Ok(Some(HeartbeatTable::of(&row))),
         Err(error) if error.is_missing_table() => Ok(None),
         Err(MysqlError::Server {
             code: code::QUERY_TIMEOUT | code::LOCK_WAIT_TIMEOUT,

@@ -5,14 +5,9 @@ use std::time::Duration;
 
 use crate::mysql::connection::LazyConnection;
 use crate::mysql::connection::error::MysqlError;
+use crate::mysql::facts::log_bytes;
 use crate::mysql::sessions::blockers::{self, Session};
 use mysql_ha_core::health::write_progress::LogBytes;
-
-const LOG_BYTES: &str = "SELECT \
-    (SELECT SUM_NUMBER_OF_BYTES_WRITE FROM performance_schema.file_summary_by_event_name \
-     WHERE EVENT_NAME = 'wait/io/file/sql/binlog') AS binlog_bytes, \
-    (SELECT SUM_NUMBER_OF_BYTES_WRITE FROM performance_schema.file_summary_by_event_name \
-     WHERE EVENT_NAME = 'wait/io/file/innodb/innodb_log_file') AS redo_bytes";
 
 /// After EE_DISK_FULL_WITH_RETRY_MSG the writer sleeps for 60 s. This also covers quotas, and file systems that the
 /// agent cannot see.
@@ -42,12 +37,8 @@ pub(super) enum Detail {
 
 /// Takes a sample of the server's activity. `limit` applies to each statement.
 pub(super) async fn read(conn: &mut LazyConnection, detail: Detail, limit: Duration) -> Result<Activity, MysqlError> {
-    let row = conn.row(LOG_BYTES, limit).await?;
-    let bytes = |column| row.number(column).unwrap_or(0);
-    let logs = LogBytes {
-        binlog: bytes("binlog_bytes"),
-        redo: bytes("redo_bytes"),
-    };
+    let row = conn.row(&format!("SELECT {}", log_bytes::COLUMNS), limit).await?;
+    let logs = log_bytes::parse(&row);
     if detail == Detail::LogBytesOnly {
         return Ok(Activity { logs, diagnosis: None });
     }

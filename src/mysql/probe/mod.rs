@@ -1,8 +1,8 @@
 //! Probes the local server. See `docs/reference/failure-modes.md#failure-detection`.
 //!
-//! Each probe sends a liveness query, reads the facts and samples the server's activity, concurrently and on separate
-//! connections. Any answer proves that the server is alive. A primary then writes its heartbeat row. If that write
-//! does not finish, the process list decides:
+//! Each probe reads the facts. Unless they arrive promptly, it also sends a liveness query and samples the server's
+//! activity, concurrently and on separate connections. Any answer proves that the server is alive. A primary then
+//! writes its heartbeat row. If that write does not finish, the process list decides:
 //!
 //! | what the process list shows | outcome |
 //! | --- | --- |
@@ -26,17 +26,16 @@ use super::actions::heartbeats;
 use super::connection::error::MysqlError;
 use super::connection::job::Job;
 use super::connection::{LazyConnection, Target, identifier, literal, within};
-use super::facts::{self, Reading};
+use super::facts::{self, AfterCommit, Reading};
 use super::replication::heartbeat_table::COLUMNS;
 use super::sessions::blockers::{self, Session};
-use super::sessions::dump_threads;
 use crate::mysql::sessions::unlogged::DISABLE_LOGGING;
 use crate::os::clock;
 use activity::{Activity, Detail, Diagnosis};
 use classify::{Cause, cause, is_answer, is_storage_error, refusal, with_holders, write_error_outcome};
 use mysql_ha_core::health::detector::Outcome;
 use mysql_ha_core::health::write_progress::WriteProgress;
-use mysql_ha_core::model::facts::{DumpThread, ServerFacts, ack_senders};
+use mysql_ha_core::model::facts::{ServerFacts, ack_senders};
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::server::Heartbeat;
@@ -50,6 +49,10 @@ const READ_LIMIT: Duration = Duration::from_secs(60);
 const LOGIN_PROBES: u32 = 3;
 /// The liveness query. It opens no table and takes no lock.
 const PING: &str = "DO 1";
+/// The facts are prompt if they arrive within the probe's timeout divided by this.
+const PROMPT_DIVISOR: u32 = 20;
+/// How often a probe uses its spare connections although the facts are prompt. They must be open before logins hang.
+const SPARE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The explanation while a lock hides the process list. A stored program can lock tables that its definer may not use.
 const MONITOR_LOCK: &str = "a client's lock on performance_schema";
@@ -107,6 +110,8 @@ pub struct Prober {
     heartbeat: Job<LazyConnection, Result<Duration, MysqlError>>,
     /// Writes unlogged, to tell a hung engine from a missing acknowledgement.
     local: Job<LazyConnection, Result<(), MysqlError>>,
+    /// When `liveness` and `monitor` were last used. `None` unless they and the reader all succeeded then.
+    spares_checked: Option<Moment>,
     /// The latest facts and when they were requested.
     facts: Option<(ServerFacts, Moment)>,
     /// The diagnosis that has arrived during the current probe.
@@ -165,32 +170,9 @@ impl FactReader {
         within(total, &at, self.facts.query(connection, incarnation, total, lock_wait)).await
     }
 
-    /// Returns the executed GTIDs that have the server's own UUID. The whole set can be large.
-    async fn own_gtids(&mut self, limit: Duration) -> Option<GtidSet> {
-        const SQL: &str = "SELECT GTID_SUBTRACT(@@global.gtid_executed, \
-             GTID_SUBTRACT(@@global.gtid_executed, CONCAT(@@server_uuid, ':1-9223372036854775806'))) AS executed";
-        let row = self.conn.row(SQL, limit).await.ok()?;
-        row.text("executed")?.parse().ok()
+    async fn after_commit(&mut self, with_acks: bool, limit: Duration) -> Option<AfterCommit> {
+        self.facts.after_commit(&mut self.conn, with_acks, limit).await
     }
-
-    /// Reads who must and who can acknowledge. Returns `None` if that is unknown, or if commits do not wait.
-    async fn ack_state(&mut self, limit: Duration) -> Option<AckState> {
-        let connection = self.conn.open(limit).await.ok()?;
-        let dump_threads = dump_threads::read(connection, limit).await.ok()?;
-        let semi_sync = self.facts.semi_sync(connection, limit).await?;
-
-        Some(AckState {
-            ack_count: semi_sync.waits_for_any()?,
-            dump_threads,
-        })
-    }
-}
-
-/// The semi-sync state of a primary.
-struct AckState {
-    /// The number of acknowledgements that every commit waits for.
-    ack_count: u32,
-    dump_threads: Vec<DumpThread>,
 }
 
 /// The result of a probe's concurrent reads.
@@ -253,6 +235,7 @@ impl Prober {
             monitor: Job::new(connection()),
             heartbeat: Job::new(LazyConnection::without_lock_timeout(target.clone())),
             local: Job::new(LazyConnection::without_lock_timeout(target.clone())),
+            spares_checked: None,
             facts: None,
             diagnosis: None,
             monitor_is_locked: false,
@@ -301,7 +284,7 @@ impl Prober {
         if let Some(beat) = beat {
             self.send_heartbeat(beat, started, limit);
         } else if facts.is_some() {
-            self.keep_heartbeat_connected(limit / 4).await;
+            self.keep_heartbeat_connected(started, limit / 4).await;
         }
 
         let mut outcome = Outcome::Success;
@@ -402,25 +385,53 @@ impl Prober {
         }
     }
 
-    /// Runs the liveness query, reads the facts and samples the activity, all concurrently.
+    /// Reads the facts. If necessary, runs the liveness query and samples the activity meanwhile.
     async fn read(&mut self, limit: Duration) -> ReadResult {
         self.diagnosis = None;
         self.monitor_is_locked = false;
 
+        let started = clock::now();
+        let are_spares_open = self.spares_checked.is_some_and(|at| started.since(at) < SPARE_INTERVAL);
+        let is_calm = are_spares_open && !self.reader.is_pending() && !self.monitor.is_pending();
+
         let incarnation = self.incarnation.clone();
         self.reader
             .start(move |mut reader| async move { reader.read(&incarnation, limit).await });
+
+        let head_start = if is_calm {
+            limit / PROMPT_DIVISOR
+        } else {
+            Duration::ZERO
+        };
+        let mut prompt_reading = None;
+        if is_calm {
+            let reading = self.reader.result(head_start).await;
+            let logs = self.reader.idle().and_then(|reader| reader.facts.log_bytes());
+            match (reading, logs) {
+                (Some(Ok((reading, requested_at))), Some(logs)) => {
+                    self.progress.record_logs(logs, clock::now());
+                    return ReadResult::Read(reading, requested_at);
+                }
+                (reading, _) => prompt_reading = reading,
+            }
+        }
+
         self.liveness.start(move |mut conn| async move {
             let connection = conn.open(limit * LOGIN_PROBES).await?;
             connection.run(PING, READ_LIMIT.max(limit)).await
         });
         self.start_monitor(Detail::LogBytesOnly, limit);
 
-        let (ping, reading, activity) = tokio::join!(
-            self.liveness.result(limit),
-            self.reader.result(limit),
-            self.monitor.result(limit)
+        let remaining = limit.saturating_sub(head_start);
+        let (ping, late_reading, activity) = tokio::join!(
+            self.liveness.result(remaining),
+            self.reader.result(remaining),
+            self.monitor.result(remaining)
         );
+        let reading = prompt_reading.or(late_reading);
+        let all_succeeded = matches!((&ping, &reading, &activity), (Some(Ok(())), Some(Ok(_)), Some(Ok(_))));
+        self.spares_checked = all_succeeded.then_some(started);
+
         let is_alive = is_answer(ping.as_ref()) || is_answer(reading.as_ref()) || is_answer(activity.as_ref());
         if let Some(activity) = activity {
             let _ = self.record_activity(activity);
@@ -543,11 +554,16 @@ impl Prober {
     }
 
     /// Keeps the idle connection open, so that a promotion needs no new login. The password may have expired by then.
-    async fn keep_heartbeat_connected(&self, limit: Duration) {
-        if let Some(mut conn) = self.heartbeat.idle() {
-            let ping = async { heartbeats::open(&mut conn, limit, limit).await?.run(PING, limit).await };
-            let _ = tokio::time::timeout(limit, ping).await;
+    /// An open one is pinged only together with the other spare connections. `started` is the start of this probe.
+    async fn keep_heartbeat_connected(&self, started: Moment, limit: Duration) {
+        let Some(mut conn) = self.heartbeat.idle() else { return };
+        let skipped_spares = self.spares_checked.is_some_and(|at| at < started);
+        if skipped_spares && conn.id().is_some() {
+            return;
         }
+
+        let ping = async { heartbeats::open(&mut conn, limit, limit).await?.ping(limit).await };
+        let _ = tokio::time::timeout(limit, ping).await;
     }
 
     /// Checks that the heartbeat has extended the GTID history, and that semi-sync was not switched off meanwhile.
@@ -559,20 +575,21 @@ impl Prober {
 
         let own_executed = heartbeat.executed.of_server(&facts.server_uuid);
         let before = GtidSet::all_of(&facts.server_uuid).intersection(&own_executed);
-        let after = reader.own_gtids(limit).await?;
+        let after = reader.after_commit(heartbeat.acknowledged_by.is_some(), limit).await?;
 
         // A filtered heartbeat is reported as such, and the clients' commits are still logged.
-        self.unlogged = after == before && facts.heartbeat_not_logged.is_none();
-        if self.unlogged || !after.contains(&before) {
+        self.unlogged = after.own_gtids == before && facts.heartbeat_not_logged.is_none();
+        if self.unlogged || !after.own_gtids.contains(&before) {
             return None;
         }
 
         if let Some(count_before) = heartbeat.acknowledged_by {
-            let Some(current) = reader.ack_state(limit).await else {
+            let count_after = after.acks.as_ref().and_then(|acks| acks.semi_sync.waits_for_any());
+            let (Some(count_after), Some(current)) = (count_after, &after.acks) else {
                 heartbeat.acknowledged_by = None;
                 return Some(heartbeat);
             };
-            heartbeat.acknowledged_by = Some(count_before.min(current.ack_count));
+            heartbeat.acknowledged_by = Some(count_before.min(count_after));
             heartbeat.ack_senders.extend(ack_senders(&current.dump_threads));
         }
 

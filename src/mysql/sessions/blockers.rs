@@ -160,7 +160,7 @@ macro_rules! is_dump_thread {
          OR t.PROCESSLIST_STATE LIKE 'Finished reading one binlog%')"
     };
 }
-pub(super) use is_dump_thread;
+pub(in crate::mysql) use is_dump_thread;
 
 /// Lists all other sessions. Reads only `performance_schema`, so their locks cannot block it.
 pub async fn sessions(conn: &mut LazyConnection, limit: Duration) -> Result<Vec<Session>, MysqlError> {

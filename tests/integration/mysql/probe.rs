@@ -377,6 +377,40 @@ async fn no_lag_is_hidden_by_a_heartbeat_from_the_future(primary: &Server, repli
     );
 }
 
+/// A repeated reading uses a combined statement, and the first one does not.
+#[tokio::test]
+#[ignore = "needs servers"]
+async fn a_repeated_reading_equals_a_first_one() {
+    let server = primary().await;
+    assert_eq!(outcome(&mut prober(&server), LONG).await, Outcome::Success);
+    let mut repeated = facts::Reader::new("mysql_ha");
+    let mut connection = Connection::open(&server.agent(), LONG).await.unwrap();
+
+    for change in [
+        "DO 0",
+        "INSERT INTO app.x VALUES (1)",
+        "CHANGE REPLICATION SOURCE TO SOURCE_HOST = 'elsewhere'",
+        "RESET REPLICA ALL",
+        "SET GLOBAL rpl_semi_sync_source_enabled = ON",
+        "SET GLOBAL rpl_semi_sync_source_enabled = OFF",
+        "UNINSTALL PLUGIN rpl_semi_sync_source",
+        "DROP TABLE mysql_ha.heartbeat",
+    ] {
+        server.root_runs(&[change]).await;
+
+        let mut first = facts::Reader::new("mysql_ha");
+        let mut readings = Vec::new();
+        for reader in [&mut repeated, &mut first] {
+            let Reading::Facts(mut facts) = reader.read(&mut connection, "life", LONG).await.unwrap() else {
+                panic!("the server is unsupported after {change}");
+            };
+            let has_age = facts.heartbeat_age.take().is_some();
+            readings.push((facts, has_age));
+        }
+        assert_eq!(readings[0], readings[1], "{change}");
+    }
+}
+
 /// A reader that has cached the plugin names still sees changes, including an uninstalled plugin.
 #[tokio::test]
 #[ignore = "needs servers"]
