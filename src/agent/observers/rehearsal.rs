@@ -14,7 +14,7 @@ use tracing::{info, warn};
 use crate::agent::context::TaskContext;
 use crate::agent::shared::{ServerCell, now};
 use crate::config::Config;
-use crate::mysql::admin::restored::has_stale_login;
+use crate::mysql::admin::restored::StaleLoginCheck;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Connection, LazyConnection, Target};
 use crate::mysql::probe::rehearsal::{Failure, LocalServer, Login};
@@ -49,6 +49,7 @@ pub(crate) async fn rehearse(ctx: TaskContext, configs: watch::Receiver<Config>)
         conn: LazyConnection::new(ctx.target.clone()),
         last_read_failed: false,
         denied_version: None,
+        stale_login: StaleLoginCheck::default(),
     };
     let mut peers = BTreeMap::new();
 
@@ -116,6 +117,7 @@ struct LocalCheck<'a> {
     last_read_failed: bool,
     /// The server's `accounts_version` when it denied the last login, if it did.
     denied_version: Option<String>,
+    stale_login: StaleLoginCheck,
 }
 
 impl LocalCheck<'_> {
@@ -157,7 +159,7 @@ impl LocalCheck<'_> {
 
         let refusal = match login {
             Ok(mut conn) => {
-                let is_stale = has_stale_login(&mut conn, TIMEOUT).await;
+                let is_stale = self.stale_login.run(&mut conn, accounts_version, TIMEOUT).await;
                 self.server.update(|server| server.has_replaced_accounts = is_stale);
                 None
             }

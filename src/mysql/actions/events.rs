@@ -57,22 +57,33 @@ struct Records {
     disabled: BTreeSet<String>,
 }
 
+impl Records {
+    /// Parses the rows of [`records_query`].
+    fn of(rows: &[Row]) -> Self {
+        let in_use = rows.iter().filter(|row| row.is_on("disabled_manually"));
+        Self {
+            rows: rows.len(),
+            disabled: in_use.map(|row| row.text_or_empty("name")).collect(),
+        }
+    }
+}
+
+/// Returns the query for the event records. It has the columns of [`NOT_ENABLED`], with NULL as `db`.
+fn records_query(schema: &str) -> String {
+    format!(
+        "SELECT NULL AS db, CONVERT(name USING utf8mb4) AS name, epoch AS disabled_manually FROM {}.heartbeat \
+         WHERE server_uuid LIKE 'event-%'",
+        identifier(schema)
+    )
+}
+
 /// Reads the event records from the heartbeat table. There are none if the table is missing.
 async fn read_records(connection: &mut Connection, schema: &str, limit: Duration) -> Result<Records, MysqlError> {
-    let sql = format!(
-        "SELECT name, epoch AS off FROM {}.heartbeat WHERE server_uuid LIKE 'event-%'",
-        identifier(schema)
-    );
     let rows = connection
-        .rows(&sql, limit)
+        .rows(&records_query(schema), limit)
         .await
         .or_empty_if(MysqlError::is_missing_table)?;
-
-    let in_use = rows.iter().filter(|row| row.is_on("off"));
-    Ok(Records {
-        rows: rows.len(),
-        disabled: in_use.map(|row| row.text_or_empty("name")).collect(),
-    })
+    Ok(Records::of(&rows))
 }
 
 fn qualified_name(row: &Row) -> String {
@@ -91,9 +102,16 @@ fn qualified_name(row: &Row) -> String {
 pub async fn record_disabled(conn: &mut LazyConnection, schema: &str, limit: Duration) -> Result<bool, MysqlError> {
     let connection = conn.open(limit).await?;
 
+    let sql = format!("{NOT_ENABLED} UNION ALL {}", records_query(schema));
+    let rows = match connection.rows(&sql, limit).await {
+        Err(error) if error.is_missing_table() => connection.rows(NOT_ENABLED, limit).await?,
+        result => result?,
+    };
+    let (events, records): (Vec<Row>, Vec<Row>) = rows.into_iter().partition(|row| row.text("db").is_some());
+
     let mut disabled = BTreeSet::new();
     let mut replica_disabled = BTreeSet::new();
-    for row in connection.rows(NOT_ENABLED, limit).await? {
+    for row in events {
         if row.is_on("disabled_manually") {
             disabled.insert(qualified_name(&row));
         } else {
@@ -101,7 +119,7 @@ pub async fn record_disabled(conn: &mut LazyConnection, schema: &str, limit: Dur
         }
     }
 
-    let recorded = read_records(connection, schema, limit).await?;
+    let recorded = Records::of(&records);
     if let Some(next) = updated(&recorded, &disabled, &replica_disabled) {
         write_records(connection, schema, &recorded, &next, limit)
             .await

@@ -21,7 +21,17 @@ pub struct Grants(Vec<Grant>);
 
 /// Reads the privileges of the session's account and its active roles.
 pub async fn of_session(conn: &mut LazyConnection, limit: Duration) -> Result<Grants, MysqlError> {
-    let sql = match active_roles(conn, limit).await? {
+    let roles = active_roles(conn, limit).await?;
+    with_roles(conn, roles, limit).await
+}
+
+/// Like [`of_session`], if the [`active_roles`] are known.
+pub(crate) async fn with_roles(
+    conn: &mut LazyConnection,
+    roles: Option<String>,
+    limit: Duration,
+) -> Result<Grants, MysqlError> {
+    let sql = match roles {
         None => "SHOW GRANTS FOR CURRENT_USER()".to_owned(),
         Some(roles) => format!("SHOW GRANTS FOR CURRENT_USER() USING {roles}"),
     };
@@ -32,11 +42,12 @@ pub async fn of_session(conn: &mut LazyConnection, limit: Duration) -> Result<Gr
 /// Returns the session's active roles as a list quoted by the server, if there are any.
 pub async fn active_roles(conn: &mut LazyConnection, limit: Duration) -> Result<Option<String>, MysqlError> {
     let row = conn.row("SELECT CURRENT_ROLE() AS roles", limit).await?;
-    let roles = row.text_or_empty("roles");
-    if roles.is_empty() || roles == "NONE" {
-        return Ok(None);
-    }
-    Ok(Some(roles))
+    Ok(roles_in(&row))
+}
+
+/// Parses the column `CURRENT_ROLE() AS roles`.
+pub(crate) fn roles_in(row: &Row) -> Option<String> {
+    row.text("roles").filter(|roles| !roles.is_empty() && roles != "NONE")
 }
 
 impl Grants {

@@ -182,19 +182,47 @@ fn text_before<'a>(text: &'a str, separator: &str) -> &'a str {
 /// Returns whether the grant tables differ from the account that is logged in, as after loading a full dump. They take
 /// effect at the next restart ("When Privilege Changes Take Effect" in the manual). False if they cannot be read.
 pub(crate) async fn has_stale_login(conn: &mut Connection, limit: Duration) -> bool {
-    stored_login_differs(conn, limit).await.unwrap_or(false)
+    StaleLoginCheck::default().run(conn, "", limit).await
 }
 
-async fn stored_login_differs(conn: &mut Connection, limit: Duration) -> Result<bool, MysqlError> {
-    let stored = stored_password(conn, limit).await?;
-    let loaded = loaded_account(conn, limit).await?;
-    if stored.as_ref().is_some_and(|stored| is_loaded(stored, &loaded)) {
-        return Ok(false);
+/// Repeats [`has_stale_login`]. Reads the loaded account only if it or the stored one may have changed.
+#[derive(Default)]
+pub(crate) struct StaleLoginCheck {
+    /// The `accounts_version` and the stored password, if the last check found that password loaded.
+    matched: Option<(String, StoredPassword)>,
+}
+
+impl StaleLoginCheck {
+    /// `accounts_version` must change with each account statement and restart.
+    pub(crate) async fn run(&mut self, conn: &mut Connection, accounts_version: &str, limit: Duration) -> bool {
+        self.differs(conn, accounts_version, limit).await.unwrap_or(false)
     }
 
-    // An ALTER USER between the two reads would also explain the difference.
-    let is_unchanged = stored == stored_password(conn, limit).await?;
-    Ok(is_unchanged)
+    async fn differs(
+        &mut self,
+        conn: &mut Connection,
+        accounts_version: &str,
+        limit: Duration,
+    ) -> Result<bool, MysqlError> {
+        let stored = stored_password(conn, limit).await?;
+        if let Some((version, password)) = &self.matched
+            && version == accounts_version
+            && stored.as_ref() == Some(password)
+        {
+            return Ok(false);
+        }
+
+        self.matched = None;
+        let loaded = loaded_account(conn, limit).await?;
+        if stored.as_ref().is_some_and(|stored| is_loaded(stored, &loaded)) {
+            self.matched = stored.map(|password| (accounts_version.to_owned(), password));
+            return Ok(false);
+        }
+
+        // An ALTER USER between the two reads would also explain the difference.
+        let is_unchanged = stored == stored_password(conn, limit).await?;
+        Ok(is_unchanged)
+    }
 }
 
 /// An account's password as `mysql.user` has it.

@@ -48,7 +48,7 @@ pub(super) const UTF8: &str = "NAMES utf8mb4 COLLATE utf8mb4_general_ci";
 
 /// Keeps our statements out of the slow log and of temporary files. They would fill that log, and wait for the disk.
 /// It needs SESSION_VARIABLES_ADMIN, which only the agent's account has.
-const AVOID_DISK: &str = "SET SESSION min_examined_row_limit=18446744073709551615, big_tables=0";
+const AVOID_DISK: &str = "min_examined_row_limit=18446744073709551615, big_tables=0";
 
 /// Returns the statement that makes a session independent of the server's defaults.
 ///
@@ -279,13 +279,18 @@ impl Connection {
 async fn open_session(target: &Target, addresses: Option<Vec<IpAddr>>, lock_wait: u64) -> Result<Conn, MysqlError> {
     let mut conn = InFlight(Some(target.connect(addresses).await?));
 
-    let setup = format!("{}; {AVOID_DISK}", session_settings(lock_wait));
+    let settings = session_settings(lock_wait);
+    let setup = format!("{settings}, {AVOID_DISK}");
     if let Err(error) = conn.query(setup.as_bytes(), drop).await {
         let error = target.classify(error);
-        // An account without the privilege for `AVOID_DISK` can do without it.
         if error.code() != Some(code::PRIVILEGE_NEEDED) {
             return Err(error);
         }
+
+        // An account without the privilege for `AVOID_DISK` can do without it.
+        conn.query(settings.as_bytes(), drop)
+            .await
+            .map_err(|error| target.classify(error))?;
     }
 
     Ok(conn.finish())

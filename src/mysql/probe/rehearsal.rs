@@ -50,14 +50,14 @@ impl LocalServer {
              @@global.transaction_read_only AS read_only, @@global.sql_select_limit = 0 AS no_rows, \
              @@global.binlog_error_action AS error_action, \
              @@global.require_secure_transport AS requires_tls, @@global.replica_compressed_protocol AS zlib, \
-             @@global.server_id AS server_id";
+             @@global.server_id AS server_id, CURRENT_ROLE() AS roles";
 
-        let grants = grants::of_session(conn, limit).await?;
+        let row = conn.row(SQL, limit).await?;
+        let grants = grants::with_roles(conn, grants::roles_in(&row), limit).await?;
         let counters = conn.rows(ACCOUNT_CHANGES, limit).await?;
         let changes: u64 = counters.iter().filter_map(|row| row.number("Value")).sum();
 
         let connection = conn.open(limit).await?;
-        let row = connection.row(SQL, limit).await?;
         let status = channel::read(connection, schema, limit).await?.managed;
         let options = ChannelOptions::read(connection, status.as_ref()).await?;
 
