@@ -38,6 +38,7 @@ mod hooks;
 mod hostile_clients;
 mod hosts;
 mod http;
+mod idle;
 mod init;
 mod large_data;
 mod leaders;
