@@ -23,6 +23,8 @@ pub(super) struct Reads<'a> {
     /// The latest read of `gtid_base`. It goes before the queue, because a read that was sent earlier can already
     /// return a record that refers to a new base. ZooKeeper delivers the base's event before that response.
     gtid_base: Option<Pending<'a>>,
+    /// The latest time to read [`ROLES`], if one of them has changed since they were last requested.
+    roles_due: Option<Instant>,
 }
 
 struct Pending<'a> {
@@ -59,6 +61,10 @@ pub(super) enum Answered {
 /// `master`, which looks like a lost primary.
 const ROLES: [Path; 4] = [Path::Topology, Path::Master, Path::Lease, Path::Switchover];
 
+/// How long a read of [`ROLES`] may wait for earlier reads. A transaction causes an event for each node, and the
+/// events that arrive meanwhile share that read. The limit keeps a distant server from adding a round trip.
+const ROLES_DELAY: Duration = Duration::from_millis(2);
+
 impl<'a> Reads<'a> {
     pub(super) fn new(client: &'a Client, tree: &'a Tree, limit: Duration) -> Self {
         Reads {
@@ -67,6 +73,7 @@ impl<'a> Reads<'a> {
             limit,
             queue: VecDeque::new(),
             gtid_base: None,
+            roles_due: None,
         }
     }
 
@@ -80,6 +87,7 @@ impl<'a> Reads<'a> {
             return self.roles();
         }
 
+        self.changed_roles();
         let request = self.client.get_data(&self.tree.node(&path));
         let is_gtid_base = path == Path::GtidBase;
         let read = async move {
@@ -94,8 +102,18 @@ impl<'a> Reads<'a> {
         }
     }
 
+    /// Reads [`ROLES`] now if that is due. Call it before queueing anything else, so that the snapshot shows changes in
+    /// the order of their events.
+    fn changed_roles(&mut self) {
+        if self.roles_due.is_some() {
+            self.roles();
+        }
+    }
+
     /// Reads all [`ROLES`] in one request.
     fn roles(&mut self) {
+        self.roles_due = None;
+
         let mut reader = self.client.new_multi_reader();
         let added = ROLES
             .iter()
@@ -167,7 +185,7 @@ impl<'a> Reads<'a> {
 
     /// Reads `paths`, then answers `reply`.
     pub(super) fn paths(&mut self, paths: Vec<Path>, reply: oneshot::Sender<()>) {
-        if paths.iter().any(|path| ROLES.contains(path)) {
+        if self.roles_due.is_some() || paths.iter().any(|path| ROLES.contains(path)) {
             self.roles();
         }
         for path in paths.into_iter().filter(|path| !ROLES.contains(path)) {
@@ -183,18 +201,21 @@ impl<'a> Reads<'a> {
 
     /// Queues a marker behind all requests so far. The snapshot is complete once the marker is reached.
     pub(super) fn end_full_read(&mut self, reply: Option<oneshot::Sender<()>>) {
+        self.changed_roles();
         self.enqueue(ready(Ok(Answered::End { complete: true, reply })));
     }
 
-    /// Reads the node that `event` reports as changed. Returns false if the session has ended.
+    /// Schedules a read of the node that `event` reports as changed. Returns false if the session has ended.
     pub(super) fn event(&mut self, event: &WatchedEvent) -> bool {
         if event.event_type == EventType::Session {
             return !event.session_state.is_terminated();
         }
 
         if let Some(path) = self.tree.path(&event.path) {
-            let is_read_in_order = !ROLES.contains(&path) && path != Path::GtidBase;
-            if event.event_type == EventType::NodeDeleted && is_read_in_order {
+            if ROLES.contains(&path) {
+                self.roles_due.get_or_insert_with(|| Instant::now() + ROLES_DELAY);
+            } else if event.event_type == EventType::NodeDeleted && path != Path::GtidBase {
+                self.changed_roles();
                 // No read is needed. Queue the deletion, because an older response may still be pending.
                 self.enqueue(ready(Ok(Answered::Nodes(vec![(path, Answer::Absent)]))));
             } else {
@@ -204,8 +225,21 @@ impl<'a> Reads<'a> {
         true
     }
 
-    /// Returns the next response. Waits forever if the queue is empty. Cancel safe.
+    /// Returns the next response. Waits forever if there is nothing to read. Cancel safe.
     pub(super) async fn next(&mut self) -> Result<Answered, CallError> {
+        if let Some(due) = self.roles_due
+            && !self.queue.is_empty()
+            && let Ok(answered) = timeout_at(due, self.oldest()).await
+        {
+            return answered;
+        }
+
+        self.changed_roles();
+        self.oldest().await
+    }
+
+    /// Returns the response to the oldest request. Waits forever if the queue is empty. Cancel safe.
+    async fn oldest(&mut self) -> Result<Answered, CallError> {
         let Some(front) = self.gtid_base.as_mut().or(self.queue.front_mut()) else {
             return pending().await;
         };

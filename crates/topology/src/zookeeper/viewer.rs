@@ -286,8 +286,9 @@ impl Task {
                     }
                 }
 
-                // Do not publish a partly loaded snapshot.
-                if self.snapshot.complete {
+                // Do not publish a partly loaded snapshot, or wake the subscribers for a read that found nothing new.
+                let has_changed = **self.publish.borrow() != self.snapshot;
+                if self.snapshot.complete && has_changed {
                     self.publish();
                 }
             }
