@@ -77,7 +77,9 @@ impl Watcher {
         loop {
             let started = Instant::now();
             self.probe_once().await;
-            let due = self.next_probe(started, Instant::now());
+            let ended = Instant::now();
+            let mut due = self.next_probe(started, ended);
+            let mut was_target = self.is_switchover_target();
 
             loop {
                 let mysqld = self.ctx.mysqld.borrow().clone();
@@ -109,6 +111,12 @@ impl Watcher {
                         if became_primary {
                             break;
                         }
+
+                        // Nothing waits for the target's next probe any more, and it would slow the promotion.
+                        if was_target && !self.is_switchover_target() {
+                            was_target = false;
+                            due = self.next_probe(started, ended);
+                        }
                     }
                 }
             }
@@ -120,15 +128,10 @@ impl Watcher {
     fn next_probe(&self, started: Instant, ended: Instant) -> Instant {
         let TaskContext { config, shared, .. } = &self.ctx;
         let writes_heartbeats = shared.heartbeat_epoch().is_some();
-        let is_switchover_target = shared
-            .decision
-            .borrow()
-            .as_ref()
-            .is_some_and(|decision| decision.target_probed_at.is_some());
 
         match self.detector.next() {
             Next::Interval if writes_heartbeats => started + heartbeat_interval(&shared.config.borrow()),
-            Next::Interval if is_switchover_target => started + TARGET_PROBE_INTERVAL,
+            Next::Interval if self.is_switchover_target() => started + TARGET_PROBE_INTERVAL,
             Next::Interval => started + config.heartbeat.interval,
             Next::Retry => ended + config.heartbeat.retry_interval,
         }
@@ -141,6 +144,14 @@ impl Watcher {
         } else {
             self.ctx.config.heartbeat.interval
         }
+    }
+
+    /// Returns whether a pending switchover waits for this server's probes.
+    fn is_switchover_target(&self) -> bool {
+        let decision = self.ctx.shared.decision.borrow();
+        decision
+            .as_ref()
+            .is_some_and(|decision| decision.target_probed_at.is_some())
     }
 
     fn known_exited(&self) -> bool {
