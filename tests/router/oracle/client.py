@@ -11,6 +11,7 @@ SESSION_TRACK, DEPRECATE_EOF, QUERY_ATTRIBUTES = 1 << 23, 1 << 24, 1 << 27
 # Long passwords and flags, a schema, protocol 4.1, transactions, batches, multiple results and authentication plugins.
 BASIC = 0x000FA20D
 MORE_RESULTS, CURSOR_EXISTS, METADATA_CHANGED, STATE_CHANGED = 1 << 3, 1 << 6, 1 << 10, 1 << 14
+OUT_PARAMETERS = 1 << 12
 # A kind of tracker data.
 TRANSACTION_STATE = 5
 
@@ -106,8 +107,12 @@ class Client:
                 reply.append(self.status(packet))
                 continue
             reply += self.columns(Reader(packet).int())
-            if not reply[-1].get("status", 0) & CURSOR_EXISTS:
+            status = reply[-1].get("status", 0)
+            if not status & CURSOR_EXISTS:
                 reply += self.rows()
+            # The result of the CALL follows its OUT parameters, but only their first EOF packet says so.
+            if status & OUT_PARAMETERS and "error" not in reply[-1]:
+                reply.append(self.status(self.read()))
         return reply
 
     def query(self, text):

@@ -41,6 +41,8 @@ pub(super) struct Response {
     /// Is added to sequence ids, if the command was forwarded in another number of packets.
     pub(super) sequence_shift: u8,
     deprecate_eof: bool,
+    /// Whether the current rows are a procedure's OUT parameters, according to the EOF packet after their columns.
+    has_out_parameters: bool,
     /// Bytes of the current packet that have not passed yet.
     remaining: usize,
     /// Whether the next packet continues the current one.
@@ -64,6 +66,7 @@ impl Response {
             statement_id: 0,
             sequence_shift: 0,
             deprecate_eof: capabilities.contains(Capabilities::CLIENT_DEPRECATE_EOF),
+            has_out_parameters: false,
             remaining: 0,
             continued: false,
         }
@@ -193,7 +196,12 @@ impl Response {
     fn process_eof(&mut self, payload: &[u8]) -> Option<Expect> {
         let mut buf = ParseBuf(&payload[1..]);
         let warnings = buf.checked_eat_u16_le()?;
-        let status = StatusFlags::from_bits_truncate(buf.checked_eat_u16_le().unwrap_or(0));
+        let mut status = StatusFlags::from_bits_truncate(buf.checked_eat_u16_le().unwrap_or(0));
+
+        // The result of the `CALL` follows its OUT parameters, but only their first EOF packet says so.
+        if std::mem::take(&mut self.has_out_parameters) {
+            status.insert(StatusFlags::SERVER_MORE_RESULTS_EXISTS);
+        }
         Some(self.end_result(status, warnings))
     }
 
@@ -206,6 +214,8 @@ impl Response {
         if status.contains(StatusFlags::SERVER_STATUS_CURSOR_EXISTS) {
             return Some(self.end_result(status, warnings));
         }
+
+        self.has_out_parameters = status.contains(StatusFlags::SERVER_PS_OUT_PARAMS);
         Some(Expect::Rows)
     }
 

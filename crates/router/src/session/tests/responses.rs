@@ -63,6 +63,24 @@ fn response_ends_with_its_last_byte_however_it_is_split() {
 }
 
 #[test]
+fn result_of_a_call_follows_its_out_parameters() {
+    const OUT_PARAMETERS: u8 = 0x10;
+
+    for result in [ok(2), DEADLOCK.to_vec()] {
+        let payloads = [
+            vec![1],
+            COLUMN.to_vec(),
+            vec![EOF, 0, 0, MORE_RESULTS, OUT_PARAMETERS],
+            vec![OK, 0, 1],
+            end(CLASSIC, 2),
+            result,
+        ];
+        let (_, forwarded) = follow(com::EXECUTE, CLASSIC, &payloads, 1);
+        assert_eq!(forwarded, framed(&payloads));
+    }
+}
+
+#[test]
 fn continuation_of_a_large_row_is_not_taken_for_its_end() {
     for rest in [&[][..], &end(MODERN, 0), DEADLOCK] {
         let row = [&vec![EOF; MAX_PAYLOAD], rest].concat();
