@@ -41,6 +41,14 @@ def without_reports(packet):
     return plain | {"status": packet["status"] & ~STATE_CHANGED}
 
 
+def texts_of_last_step(steps):
+    """Returns the SQL that the last step may run. A failed attempt to prepare leaves the slot's previous statement."""
+    if not steps[-1].startswith("!execute"):
+        return steps[-1:]
+    prepare = f"!prepare,,{steps[-1].split(',,')[1]},,"
+    return [step.removeprefix(prepare) for step in steps if step.startswith(prepare)]
+
+
 # `random`: two replies agree if they are equal after these functions. Each takes a packet and the steps up to its own.
 def track_variables(packet, steps):
     """reads the session_track_* variables"""
@@ -64,7 +72,8 @@ def changed_table(packet, steps):
 
 def inherited_row_count(packet, steps):
     """a procedure that only sets its parameters returns the previous statement's ROW_COUNT()"""
-    return packet | {"affected": 0} if "affected" in packet and steps[-1].startswith("CALL p_out") else packet
+    is_call = any(text.startswith("CALL p_out") for text in texts_of_last_step(steps))
+    return packet | {"affected": 0} if "affected" in packet and is_call else packet
 
 
 def reset_schema_charset(packet, steps):
