@@ -132,13 +132,31 @@ impl Bench {
 
     /// Starts a guard with its own log file.
     pub(crate) fn guard(&self) -> Guard {
+        self.guard_from(&binary())
+    }
+
+    /// Starts a guard from a copy of the program that is cached in single pages. Linux may cache a file in folios of up
+    /// to 2 MB, depending on how it was written or read, and counts a whole folio as resident once a byte of it is used.
+    pub(crate) fn guard_with_small_pages(&self) -> Guard {
+        let copy = self.folder.path().join("mysql-ha-agent");
+        let status = Command::new("sh")
+            .args(["-c", r#"dd if="$0" of="$1" bs=4k status=none && chmod +x "$1""#])
+            .arg(binary())
+            .arg(&copy)
+            .status()
+            .unwrap();
+        assert!(status.success(), "cannot copy the program");
+        self.guard_from(&copy)
+    }
+
+    fn guard_from(&self, program: &Path) -> Guard {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         let log = self
             .folder
             .path()
             .join(format!("guard-{}.log", NEXT.fetch_add(1, Ordering::Relaxed)));
         let file = std::fs::File::create(&log).unwrap();
-        self.guard_with(log, file, None)
+        self.guard_with(program, log, file, None)
     }
 
     /// Starts a guard whose log pipe and systemd socket are full. Both stay blocked while the returned handles live.
@@ -155,14 +173,17 @@ impl Bench {
         let file = std::fs::File::options().append(true).open(&log).unwrap();
         let nothing = self.folder.path().join("nothing.log");
         std::fs::write(&nothing, "").unwrap();
-        (self.guard_with(nothing, file, Some(&systemd)), (unread, silent))
+        (
+            self.guard_with(&binary(), nothing, file, Some(&systemd)),
+            (unread, silent),
+        )
     }
 
-    fn guard_with(&self, log: PathBuf, stderr: std::fs::File, systemd: Option<&Path>) -> Guard {
+    fn guard_with(&self, program: &Path, log: PathBuf, stderr: std::fs::File, systemd: Option<&Path>) -> Guard {
         // Kill the guard when the test exits for any reason.
         let child = Command::new("setpriv")
             .args(["--pdeathsig", "KILL"])
-            .arg(binary())
+            .arg(program)
             .args(["guard", "--config"])
             .arg(self.folder.path().join("agent.yaml"))
             .stdin(Stdio::null())
@@ -257,11 +278,10 @@ impl Guard {
 
 /// In kilobytes.
 #[derive(Debug)]
-#[allow(dead_code, reason = "printed whole")]
 pub(crate) struct Memory {
     pub(crate) resident: u64,
     /// Resident anonymous memory, which is not shared with the agent.
-    own: u64,
+    pub(crate) own: u64,
     /// Peak resident memory.
     pub(crate) most: u64,
     /// Locked address space. Only the touched pages are resident.

@@ -448,11 +448,14 @@ async fn resident_memory() {
     let bench = Bench::managed().await;
     let mut lease = bench.lease_file();
     lease.write(Some(now() + Duration::from_secs(600))).unwrap();
-    let guard = bench.guard();
+    let guard = bench.guard_with_small_pages();
     guard.wait_for_log("event=\"rehearsed\"").await;
     let rest = guard.memory();
     println!("guard at rest: {rest:?} kB");
-    assert!(!is_release() || rest.resident <= 5 * 1024, "more than 5 MB: {rest:?}");
+    if is_release() {
+        assert!(rest.own <= 2 * 1024, "more than 2 MB of its own: {rest:?}");
+        assert!(rest.resident <= 10 * 1024, "more than 10 MB: {rest:?}");
+    }
     assert!(rest.resident < rest.most, "no startup memory was released: {rest:?}");
     assert!(rest.locked > rest.resident / 2, "memory is not locked: {rest:?}");
     lease.write(None).unwrap();
