@@ -1,10 +1,16 @@
 //! What the agents and guards of an idle cluster cost. Work is counted per heartbeat, not per second.
 
+use std::time::Duration;
+
+use support::cost::zookeeper_writes;
 use support::test_bed::{at_rest, lossless, renewed};
 use support::{Cluster, Host, run};
 
 /// At 2.5 heartbeats a second, this is 22.5 statements a second. About 7 are usual, and a late probe adds two.
 const STATEMENTS_PER_HEARTBEAT: u64 = 9;
+
+/// 3.7 are usual, and 7.5 if every report is published. A probe that meets an unapplied heartbeat adds up to three.
+const ZOOKEEPER_WRITES_PER_SECOND: f64 = 6.0;
 
 /// What a server has done so far.
 struct Counters {
@@ -31,13 +37,18 @@ fn an_idle_cluster_does_little_work() {
         let cluster = Cluster::start(&sandbox, lossless().default_timing().standalone()).await;
         cluster.start_agents();
         at_rest(&cluster, "db1").await;
-        renewed(&cluster, 5).await;
+        renewed(&cluster, 10).await;
 
         let mut before = Vec::new();
         for host in &cluster.hosts {
             before.push(counters(host).await);
         }
-        renewed(&cluster, 30).await;
+        let writes = zookeeper_writes(&cluster, Duration::from_secs(12)).await;
+        println!("{writes:?}");
+        assert!(
+            writes.transactions_per_second <= ZOOKEEPER_WRITES_PER_SECOND,
+            "{writes:?}"
+        );
 
         for (host, before) in cluster.hosts.iter().zip(before) {
             let after = counters(host).await;
