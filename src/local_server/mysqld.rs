@@ -21,6 +21,9 @@ use crate::store;
 /// Polling interval while the process is unknown.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// How often to check whether a mysqld that dumps core has been replaced.
+const REPLACEMENT_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Extra delay if the socket does not identify the process.
 const UNIDENTIFIED_DELAY: Duration = Duration::from_secs(2);
 
@@ -153,8 +156,10 @@ async fn track_process(socket: Option<PathBuf>, pid_file: Option<PathBuf>, sende
                 let mysqld = Arc::new(mysqld);
                 sender.send_replace(Some(mysqld.clone()));
 
-                mysqld.exited().await;
-                log_exit(pid, pid_file.as_deref().or(socket.as_deref())).await;
+                tokio::select! {
+                    () = mysqld.exited() => log_exit(pid, pid_file.as_deref().or(socket.as_deref())).await,
+                    () = replaced_during_core_dump(&mysqld, socket.as_deref(), pid_file.as_deref()) => {}
+                }
             }
             Err(error) => {
                 if !logged_waiting {
@@ -171,6 +176,20 @@ async fn track_process(socket: Option<PathBuf>, pid_file: Option<PathBuf>, sende
         }
 
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits until another mysqld has taken the place of `old` while that dumps core. A dump can hang for good.
+async fn replaced_during_core_dump(old: &Mysqld, socket: Option<&Path>, pid_file: Option<&Path>) {
+    loop {
+        sleep(REPLACEMENT_INTERVAL).await;
+
+        if old.is_dumping_core()
+            && let Some(Ok(found)) = Mysqld::find(socket, pid_file)
+            && found.process_id() != old.process_id()
+        {
+            return;
+        }
     }
 }
 

@@ -32,6 +32,13 @@ impl Fence {
         }
 
         if is_dead() {
+            if !mysqld.has_exited() && self.socket_has_new_owner(mysqld) {
+                return Fenced::Failed(Message::new(format!(
+                    "mysqld (pid {}) is dumping core, and another process owns its socket",
+                    mysqld.pid()
+                )));
+            }
+
             if was_alive && self.has_command() {
                 report.killed = Some(mysqld.process_id());
             }
