@@ -21,7 +21,7 @@ use mysql_ha_core::model::records::SourceState;
 const ACCOUNT_CHANGES: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Com_alter_user', 'Com_create_user', \
      'Com_drop_user', 'Com_rename_user', 'Com_set_password', 'Com_flush', 'Com_alter_instance')";
 
-/// The privileges that only a role change uses. The probes prove the others.
+/// The privileges that only a role change uses. `SUPER` can replace them.
 const ROLE_CHANGE: [&str; 3] = ["REPLICATION_SLAVE_ADMIN", "SYSTEM_VARIABLES_ADMIN", "CONNECTION_ADMIN"];
 
 /// The local server's side of a rehearsal.
@@ -194,10 +194,15 @@ fn configuration_obstacle(globals: &Row, channel: Option<&Row>, grants: &Grants)
         return Some(Message::new("it has a delay without auto-positioning").with_hint("set SOURCE_AUTO_POSITION=1"));
     }
 
-    let lacking: Vec<&str> = ROLE_CHANGE
+    let mut lacking: Vec<&str> = ROLE_CHANGE
         .into_iter()
         .filter(|privilege| !grants.has(privilege) && !grants.has("SUPER"))
         .collect();
+
+    // `SHOW REPLICAS` needs this one, and a probe runs that only after a change.
+    if !grants.has("REPLICATION SLAVE") {
+        lacking.push("REPLICATION SLAVE");
+    }
     if !lacking.is_empty() {
         let text = format!("the agent's account lacks {}", lacking.join(", "));
         return Some(Message::new(text).with_hint("run packaging/grants.sql"));
