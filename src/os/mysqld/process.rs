@@ -195,8 +195,25 @@ impl Mysqld {
 
         match pid_file {
             Some(path) => Self::by_pid_file(path, listener_pid),
+            None if matches!(socket_error, FindError::Transient { .. }) => {
+                Self::dumping_core_at(socket).ok_or(socket_error)
+            }
             None => Err(socket_error),
         }
+    }
+
+    /// Finds the mysqld of `socket` if it is dumping core. It accepts no connections then, so its backlog fills up.
+    /// mysqld writes its pid to the socket's lock file before it listens.
+    fn dumping_core_at(socket: &Path) -> Option<Self> {
+        // A stalled disk also fills the backlog, and reading a file from it would block.
+        if !procfs::processes().any(procfs::is_dumping_core) {
+            return None;
+        }
+
+        let mut lock_file = fs::canonicalize(socket).ok()?.into_os_string();
+        lock_file.push(".lock");
+        let mysqld = Self::by_pid_file(Path::new(&lock_file), None).ok()?;
+        mysqld.is_dumping_core().then_some(mysqld)
     }
 
     /// Finds the process named in `fencing.mysqld_pid_file`. `listener` is the socket's listener, if known. Requires a
