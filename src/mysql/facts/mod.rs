@@ -94,13 +94,18 @@ const SETTINGS: &str = concat!(
 /// own.
 const SETTINGS_AGE: Duration = Duration::from_secs(10);
 
+/// How long the queries run one by one after a combined statement was too slow.
+const COMBINING_PAUSE: Duration = Duration::from_secs(3);
+
 /// Reads one server repeatedly and caches its settings.
 #[derive(Debug)]
 pub struct Reader {
     schema: String,
     settings: Option<Settings>,
-    /// `None` unless the last reading was complete, including the heartbeat's age.
+    /// `None` unless the last reading was complete, including the heartbeat's age. Also during [`COMBINING_PAUSE`].
     previous: Option<Previous>,
+    /// When the server last aborted a reading's combined statement as too slow.
+    timed_out_at: Option<Instant>,
 }
 
 /// What the last reading has found. The next one builds its combined statement from this, and verifies each part.
@@ -161,6 +166,7 @@ impl Reader {
             schema: schema.to_owned(),
             settings: None,
             previous: None,
+            timed_out_at: None,
         }
     }
 
@@ -331,8 +337,9 @@ impl Reader {
             on_last_ack_connection: is_on_last_ack_connection(connection, semi_sync, limit).await?,
         };
 
-        // While the heartbeat table is missing or locked, a combined statement would only waste time.
-        if facts.heartbeat_age.is_some() {
+        // While the heartbeat table is missing or locked, or the server is slow, a combined statement only wastes time.
+        let is_slow = self.timed_out_at.is_some_and(|at| at.elapsed() < COMBINING_PAUSE);
+        if facts.heartbeat_age.is_some() && !is_slow {
             self.previous = Some(Previous {
                 incarnation: incarnation.to_owned(),
                 has_channels,
@@ -381,6 +388,10 @@ impl Reader {
         match connection.row(&sql, limit).await {
             Ok(row) if assumed.has_channels || row.is_on("no_channels") => {
                 Ok((status, Some(Combined { row, assumed })))
+            }
+            Err(error) if error.code() == Some(code::QUERY_TIMEOUT) => {
+                self.timed_out_at = Some(Instant::now());
+                Ok((replica_status::read(connection, limit).await?, None))
             }
             Ok(_) | Err(MysqlError::Server { .. }) => Ok((replica_status::read(connection, limit).await?, None)),
             Err(error) => Err(error),
