@@ -145,6 +145,7 @@ fn manual_mode_promotes_only_on_request() {
 /// Waits until the agent and the guard have each opened their three fence connections, and the guard has probed three
 /// times. Any fence rehearsal by the guard would have run by then.
 async fn both_watch(host: &Host) {
+    // The seventh connection that sends `DO 1` is the prober's.
     let sql = "SELECT COUNT(DISTINCT thread_id) FROM mysql.general_log WHERE argument = 'DO 1' \
                AND EXISTS (SELECT 1 FROM mysql.general_log WHERE argument LIKE 'SELECT @@server_uuid AS uuid%' \
                GROUP BY thread_id HAVING COUNT(*) > 2)";
@@ -152,7 +153,7 @@ async fn both_watch(host: &Host) {
         &format!("the agent and the guard monitor {}", host.name),
         LIMIT,
         async || match host.try_query::<(u64,)>(sql).await?.first() {
-            Some((lines,)) if *lines >= 6 => Ok(()),
+            Some((lines,)) if *lines >= 7 => Ok(()),
             other => Err(format!("{other:?}")),
         },
     )
