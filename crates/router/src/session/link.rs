@@ -286,8 +286,8 @@ impl Link<'_> {
                 return Err(Reason::Unsupported.because("a statement cannot be prepared as it was"));
             }
 
-            let enter_original = statement.context.enter(self.capabilities());
-            let return_to_current = current.enter(self.capabilities());
+            let enter_original = statement.context.enter(current, self.capabilities());
+            let return_to_current = current.enter(&statement.context, self.capabilities());
             prepare_index = enter_original.len();
             commands = [enter_original, commands, return_to_current].concat();
         }

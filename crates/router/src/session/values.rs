@@ -168,11 +168,13 @@ impl Context {
         self.values.get(name).map_or("", String::as_str)
     }
 
-    /// Returns the commands that give a session this schema and these settings.
-    pub(super) fn enter(&self, capabilities: Capabilities) -> Vec<Vec<u8>> {
+    /// Returns the commands that give a session in the context `from` this schema and these settings.
+    pub(super) fn enter(&self, from: &Self, capabilities: Capabilities) -> Vec<Vec<u8>> {
         // The schema's name is in UTF-8.
         let mut commands = vec![wire::query(capabilities, "SET character_set_client = utf8mb4")];
-        if !self.schema.is_empty() {
+
+        // Selecting even the same schema resets `character_set_database` and `collation_database`.
+        if !self.schema.is_empty() && self.schema != from.schema {
             commands.push(use_schema(&self.schema));
         }
 
