@@ -85,6 +85,8 @@ pub(crate) struct Receiver {
     pub(crate) primary_returned: Option<Moment>,
     /// When such a check last failed although transactions kept arriving, as on a slow link.
     pub(crate) false_alarm: Option<Moment>,
+    /// The epoch whose primary those checks were last for.
+    pub(crate) checked_epoch: Option<u64>,
 }
 
 /// Tracks when the received set last grew, on the local clock. Growth shows that the primary is alive.
@@ -246,7 +248,10 @@ pub(crate) fn observe_receiver(ctx: &Context<'_>, receiver: &mut Receiver) {
     }
     record_io_stopped(ctx, &mut receiver.io_stop);
 
-    if let Some(failure) = ctx.attempts(MysqlKind::Reach).failure()
+    // The transactions of a successor do not show that a failed check was wrong.
+    let is_same_primary = receiver.checked_epoch == ctx.topology().map(|topology| topology.record.epoch);
+    if is_same_primary
+        && let Some(failure) = ctx.attempts(MysqlKind::Reach).failure()
         && let Some(received_at) = receiver.growth.grew()
         && received_at > failure.at
         && received_at.since(failure.at) < FALSE_ALARM_WINDOW

@@ -95,6 +95,38 @@ fn grew(world: &mut World, at: Moment) {
     }
 }
 
+/// A false alarm makes the replica wait for a longer silence. A real failover must not.
+#[test]
+fn only_the_checked_primarys_writes_show_a_false_alarm() {
+    for (epoch, expected) in [(7, &[][..]), (8, &["StopIo"][..])] {
+        let mut world = unrenewed(ms(6000));
+        world.assert_step(&["Reach"]);
+        no_answer(&mut world, MysqlKind::Reach, NOW + ms(300));
+
+        world.topology().epoch = epoch;
+        world.lease().epoch = epoch;
+        if let Node::Present(master) = &mut world.view.snapshot.master {
+            master.record.epoch = epoch;
+        }
+        let mut receive = |after: u64, last: u64| {
+            world.wait(ms(after));
+            first_seen(&mut world, NOW + ms(500));
+            world.facts().executed = gtids(last);
+            world.channel().retrieved = gtids(last);
+            world.step();
+        };
+        receive(500, 100);
+        receive(4500, 101);
+
+        world.wait(ms(1500));
+        world.assert_step(&["Reach"]);
+        world.wait(ms(300));
+        let failed_at = world.now;
+        no_answer(&mut world, MysqlKind::Reach, failed_at);
+        world.assert_step(expected);
+    }
+}
+
 pub(crate) fn scenarios(case: Add<'_>) {
     entered_at(case);
     zookeeper_is_back(case);

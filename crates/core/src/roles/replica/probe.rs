@@ -93,6 +93,7 @@ pub(super) fn check_primary(ctx: &Context<'_>, replica: &mut Replica, local: &mu
         },
     };
     local.receiver.reachability = Some(checks);
+    local.receiver.checked_epoch = Some(lease.record.epoch);
 
     let name = &lease.record.name;
     match probe_state(ctx, &mut local.receiver)? {
