@@ -256,11 +256,10 @@ impl Decision {
         {
             return true;
         }
-        last.is_some_and(|last| self.has_awaited_change(last))
-    }
+        if last.is_some_and(|last| self.has_awaited_change(last)) {
+            return true;
+        }
 
-    /// Returns whether the agent has settled in another state than that of the decision `last`.
-    pub(crate) fn has_new_state(&self, last: Option<&Decision>) -> bool {
         let state_changed =
             last.is_none_or(|last| last.rule != self.rule || last.outcome.reason != self.outcome.reason);
         state_changed && !self.outcome.urgent

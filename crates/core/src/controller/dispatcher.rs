@@ -22,8 +22,6 @@ use crate::roles::election::takeover;
 const BUSY_INTERVAL: Duration = Duration::from_millis(5);
 /// The time between steps otherwise. Timeouts expire without an event.
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);
-/// How long the promotion of a switchover's target may postpone the report of a new state.
-const PROMOTION_TIME: Duration = Duration::from_millis(100);
 
 /// Which executors are running an action.
 ///
@@ -117,8 +115,6 @@ pub struct Dispatcher {
     inherited: Option<LocalLease>,
     /// The decision of the previous step.
     last: Option<Decision>,
-    /// Whether the publication of a new state has yet to be requested.
-    has_unreported_state: bool,
 }
 
 impl Dispatcher {
@@ -129,7 +125,6 @@ impl Dispatcher {
             persisted,
             inherited,
             last: None,
-            has_unreported_state: false,
         }
     }
 
@@ -170,23 +165,10 @@ impl Dispatcher {
             managed,
             commands: assignment.commands,
             write_deferred: assignment.write_deferred,
-            renew: self.should_renew(&ctx, &decision, previous_decision.as_ref()),
+            renew: decision.needs_renewal(previous_decision.as_ref(), view.lease.as_ref()),
             next_in: time_until_next_step(&ctx, &decision),
             decision,
         }
-    }
-
-    /// Returns whether to renew the lease and publish the agent record ahead of their schedule.
-    fn should_renew(&mut self, ctx: &Context<'_>, decision: &Decision, last: Option<&Decision>) -> bool {
-        self.has_unreported_state |= decision.has_new_state(last);
-
-        // Clients wait for the target, which would have to read our record in the middle of its promotion.
-        let reports_state = self.has_unreported_state && !awaits_switchover_target(ctx);
-        let renews = reports_state || decision.needs_renewal(last, ctx.view.lease.as_ref());
-        if renews {
-            self.has_unreported_state = false;
-        }
-        renews
     }
 
     /// Turns actions into commands. Drops each action whose executor is busy, or is taken by an earlier action.
@@ -228,17 +210,6 @@ impl Dispatcher {
 
         assignment
     }
-}
-
-/// Returns whether another member has just claimed the role in a switchover, and is not published yet.
-fn awaits_switchover_target(ctx: &Context<'_>) -> bool {
-    let Some(topology) = ctx.topology() else { return false };
-    let Some(master) = ctx.view.snapshot.master.present() else {
-        return false;
-    };
-
-    let is_promoting = topology.record.reason == Reason::Switchover && topology.record.primary.is_none();
-    is_promoting && master.record.name != ctx.me() && ctx.now < master.first_seen + PROMOTION_TIME
 }
 
 /// Returns how long the control loop may wait for an event.
