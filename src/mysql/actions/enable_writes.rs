@@ -29,9 +29,6 @@ use crate::mysql::sessions::lock_waits;
 /// Interval between checks that the cancelled fence statements have ended.
 const CANCEL_POLL: Duration = Duration::from_millis(5);
 
-/// How long the publication and the first commits get before a new session looks for events to enable.
-const EVENTS_DELAY: Duration = Duration::from_millis(50);
-
 /// Executes `MysqlAction::EnableWrites`: makes the server writable, unless `not_after` passes first. If
 /// `acknowledgements` is not 0, semi-sync is enabled beforehand with that ack count.
 pub(crate) async fn enable_writes(
@@ -71,12 +68,7 @@ pub(crate) async fn enable_writes(
     let target = control.conn.target();
     tokio::spawn(lock_waits::unblock_first_writes(target.clone(), reader_locks));
     // Enabling events must not delay the promotion.
-    let target = target.clone();
-    let schema = control.settings.schema.clone();
-    tokio::spawn(async move {
-        tokio::time::sleep(EVENTS_DELAY).await;
-        events::enable(target, schema).await
-    });
+    tokio::spawn(events::enable(target.clone(), control.settings.schema.clone()));
     Ok(ActionResult::Done)
 }
 
