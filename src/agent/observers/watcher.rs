@@ -278,8 +278,13 @@ impl Watcher {
             .pid();
 
         let query = tokio::task::spawn_blocking(move || {
+            let phase = shutdown::phase(pid)?;
+
             // A crashed process also closes its sockets before it exits.
-            shutdown::phase(pid).filter(|_| !is_dying(pid.cast_unsigned()))
+            if is_dying(pid.cast_unsigned()) {
+                return None;
+            }
+            Some(phase)
         });
         match timeout(self.ctx.config.heartbeat.timeout, query).await {
             Ok(Ok(phase)) => phase,

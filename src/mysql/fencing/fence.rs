@@ -164,9 +164,13 @@ impl Fence {
 
     /// Pings the connection whose turn it is.
     async fn ping_next(&mut self, limit: Duration) -> Result<(), MysqlError> {
-        let (Some(mut read_only), Some(mut disconnect)) = (self.read_only.idle(), self.disconnect.idle()) else {
+        let Some(mut read_only) = self.read_only.idle() else {
             return Ok(());
         };
+        let Some(mut disconnect) = self.disconnect.idle() else {
+            return Ok(());
+        };
+
         // A job that has to reconnect needs the current password.
         read_only.retarget(self.control_conn.target().clone());
         disconnect.retarget(self.control_conn.target().clone());

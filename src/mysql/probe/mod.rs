@@ -583,12 +583,15 @@ impl Prober {
             return None;
         }
 
-        if let Some(count_before) = heartbeat.acknowledged_by {
-            let count_after = after.acks.as_ref().and_then(|acks| acks.semi_sync.waits_for_any());
-            let (Some(count_after), Some(current)) = (count_after, &after.acks) else {
-                heartbeat.acknowledged_by = None;
+        // The heartbeat counts as acknowledged only if semi-sync is still in force after it.
+        if let Some(count_before) = heartbeat.acknowledged_by.take() {
+            let Some(current) = &after.acks else {
                 return Some(heartbeat);
             };
+            let Some(count_after) = current.semi_sync.waits_for_any() else {
+                return Some(heartbeat);
+            };
+
             heartbeat.acknowledged_by = Some(count_before.min(count_after));
             heartbeat.ack_senders.extend(ack_senders(&current.dump_threads));
         }

@@ -80,9 +80,8 @@ fn undisturbed_primary(snapshot: &ClusterSnapshot, now: Moment) -> Option<&Agent
 
 /// Returns whether `report` repeats `published`, apart from its age and at most `heartbeats` replicated transactions.
 fn differs_only_by_heartbeats(published: &AgentRecord, report: &AgentRecord, heartbeats: u64) -> bool {
-    let (Some(before), Some(server)) = (&published.server, &report.server) else {
-        return false;
-    };
+    let Some(before) = &published.server else { return false };
+    let Some(server) = &report.server else { return false };
     if server.lag_ms != Some(0) || !server.executed.contains(&before.executed) {
         return false;
     }
