@@ -194,6 +194,11 @@ fn configuration_obstacle(globals: &Row, channel: Option<&Row>, grants: &Grants)
         return Some(Message::new("it has a delay without auto-positioning").with_hint("set SOURCE_AUTO_POSITION=1"));
     }
 
+    privilege_obstacle(grants)
+}
+
+/// Names the privileges that the agent's account lacks for a role change, if any.
+fn privilege_obstacle(grants: &Grants) -> Option<Message> {
     let mut lacking: Vec<&str> = ROLE_CHANGE
         .into_iter()
         .filter(|privilege| !grants.has(privilege) && !grants.has("SUPER"))
@@ -269,6 +274,24 @@ impl Login {
             Some(StrictRejection::Unsupported | StrictRejection::NoAlternativeName) => true,
             Some(StrictRejection::NameMismatch) => !self.checks_name,
             None => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn obstacle_with(privileges: &str) -> Option<Message> {
+        privilege_obstacle(&Grants::of([format!("GRANT {privileges} ON *.* TO `agent`@`%`")]))
+    }
+
+    #[test]
+    fn no_other_privilege_replaces_replication_slave() {
+        for others in [ROLE_CHANGE.join(","), "SUPER".to_owned()] {
+            let obstacle = obstacle_with(&others).expect("a privilege is missing");
+            assert_eq!(obstacle.text(), "the agent's account lacks REPLICATION SLAVE");
+            assert!(obstacle_with(&format!("{others}, REPLICATION SLAVE")).is_none());
         }
     }
 }
