@@ -1,7 +1,10 @@
 //! Servers and hosts that die or freeze.
 
 use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
 
+use rustix::io::Errno;
+use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with};
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, two_leases_pass};
 use support::{Cluster, ClusterOptions, Kind, next_heartbeat, run, wait_for};
 
@@ -342,6 +345,13 @@ fn mysqld_is_replaced_while_it_dumps_core() {
             assert!(output.contains("is dumping core"), "{subcommand}: {output}");
         }
 
+        // The socket then no longer identifies the process.
+        fill_backlog(db1.socket());
+        for subcommand in ["prestop", "fence"] {
+            let output = bed.cluster.subcommand("db1", &[subcommand]).await;
+            assert!(output.stdout.contains("is dumping core"), "{subcommand}: {output:?}");
+        }
+
         // A SIGKILL would stay pending for as long as the disk is frozen.
         let pid = db1.pid(Kind::Mysqld).expect("mysqld was started");
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("mysqld still exists");
@@ -355,4 +365,18 @@ fn mysqld_is_replaced_while_it_dumps_core() {
         assert!(exit.core_dumped(), "{exit}");
         bed.end().await;
     });
+}
+
+/// Fills the backlog of a socket that accepts no connections. A closed connection keeps its place there.
+fn fill_backlog(socket: &Path) {
+    let address = SocketAddrUnix::new(socket).expect("the path fits");
+    let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
+
+    loop {
+        let stream = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None).expect("a new socket");
+        if let Err(error) = connect(&stream, &address) {
+            assert_eq!(error, Errno::AGAIN);
+            return;
+        }
+    }
 }
