@@ -352,6 +352,8 @@ fn mysqld_is_replaced_while_it_dumps_core() {
             assert!(output.stdout.contains("is dumping core"), "{subcommand}: {output:?}");
         }
 
+        assert_new_socket_owner_is_watched(&bed.cluster, "db1").await;
+
         // A SIGKILL would stay pending for as long as the disk is frozen.
         let pid = db1.pid(Kind::Mysqld).expect("mysqld was started");
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("mysqld still exists");
@@ -379,4 +381,37 @@ fn fill_backlog(socket: &Path) {
             return;
         }
     }
+}
+
+/// Lets a process that passes for mysqld take over the socket on `name`, and waits until that process is watched.
+async fn assert_new_socket_owner_is_watched(cluster: &Cluster, name: &str) {
+    const LISTENER: &str = "
+import os, socket, sys
+os.unlink(sys.argv[1])
+listener = socket.socket(socket.AF_UNIX)
+listener.bind(sys.argv[1])
+listener.listen()
+while True:
+    listener.accept()[0].close()
+";
+
+    let host = cluster.host(name);
+    let socket = host.socket().display().to_string();
+    let listener = cluster.start_program("listener", Path::new("python3"), &["-c", LISTENER, &socket, "mysqld"]);
+    let pid = format!("pid={}", listener.pid());
+
+    // The first of the two to find the process may kill it, because it cannot be made read-only.
+    wait_for("the agent or the guard watches the new process", LIMIT, async || {
+        for kind in [Kind::Agent, Kind::Guard] {
+            let log = host.log_tail(kind, usize::MAX);
+            if log
+                .lines()
+                .any(|line| line.contains("mysqld_found") && line.contains(&pid))
+            {
+                return Ok(());
+            }
+        }
+        Err(format!("neither has logged {pid}; its output: {}", listener.log()))
+    })
+    .await;
 }
