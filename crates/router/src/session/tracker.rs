@@ -278,6 +278,8 @@ impl Tracker {
         } else if command.kind() == Some(com::RESET_CONNECTION) && succeeded {
             self.reset();
         } else if let Some((server_id, parameters)) = outcome.prepared {
+            // Preparing an assignment already creates the variable.
+            self.record_user_variables(&command.effects);
             self.add_statement(command, server_id, parameters);
         }
     }

@@ -293,3 +293,15 @@ fn diagnostics_are_asked_for_before_a_move_or_not_at_all() {
         assert_eq!(tracker.lacks_diagnostics_for(&command), depends, "{sql}");
     }
 }
+
+#[test]
+fn a_variable_of_a_statement_that_was_only_prepared_moves() {
+    let mut tracker = Tracker::default();
+    let prepared = Outcome {
+        prepared: Some((5, 1)),
+        ..Outcome::default()
+    };
+
+    run(&mut tracker, b"\x16SET @a = ?", MODERN, prepared);
+    assert!(tracker.user_variables.contains("a"));
+}
