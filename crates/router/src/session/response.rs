@@ -41,6 +41,7 @@ pub(super) struct Response {
     /// Is added to sequence ids, if the command was forwarded in another number of packets.
     pub(super) sequence_shift: u8,
     deprecate_eof: bool,
+    answers_reset: bool,
     /// Whether the current rows are a procedure's OUT parameters, according to the EOF packet after their columns.
     has_out_parameters: bool,
     /// Bytes of the current packet that have not passed yet.
@@ -66,6 +67,7 @@ impl Response {
             statement_id: 0,
             sequence_shift: 0,
             deprecate_eof: capabilities.contains(Capabilities::CLIENT_DEPRECATE_EOF),
+            answers_reset: command.first() == Some(&com::RESET),
             has_out_parameters: false,
             remaining: 0,
             continued: false,
@@ -180,7 +182,12 @@ impl Response {
         let status_offset = payload.len() - buf.len();
         let status_bits = buf.checked_eat_u16_le()?;
         // A stored program's handler ends a result with a short packet (observed on 9.7).
-        let warnings = buf.checked_eat_u16_le().unwrap_or(0);
+        let mut warnings = buf.checked_eat_u16_le().unwrap_or(0);
+
+        // `COM_STMT_RESET` counts no warnings, but a ping that stands in for it repeats the last count.
+        if self.answers_reset {
+            warnings = 0;
+        }
 
         let status = StatusFlags::from_bits_truncate(status_bits);
         if status.contains(StatusFlags::SERVER_SESSION_STATE_CHANGED) {
@@ -188,6 +195,8 @@ impl Response {
             let client_reports = reports.record(buf.checked_eat_lenenc_str()?)?;
             let tail = encode_ok_tail(status_bits, warnings, message, &client_reports);
             payload.splice(status_offset.., tail);
+        } else if self.answers_reset {
+            payload.splice(status_offset.., encode_ok_tail(status_bits, warnings, &[], &[]));
         }
         Some(self.end_result(status, warnings))
     }

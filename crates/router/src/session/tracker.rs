@@ -211,13 +211,13 @@ impl Tracker {
 
     /// Rewrites `command` for the current server, and returns the state machine for its response.
     pub(super) fn send(&mut self, command: &mut Command, capabilities: Capabilities) -> Response {
+        let mut response = Response::to(&command.payload, capabilities);
+        response.statement_id = self.last_id.wrapping_add(1);
+
         if let Some(id) = command.statement {
             self.rewrite_statement_command(id, command, capabilities);
         }
         self.reports.expects_tracking_change = command.runs_sql() && !command.effects.untracked.is_empty();
-
-        let mut response = Response::to(&command.payload, capabilities);
-        response.statement_id = self.last_id.wrapping_add(1);
         response
     }
 

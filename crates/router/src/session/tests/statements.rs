@@ -305,3 +305,17 @@ fn a_variable_of_a_statement_that_was_only_prepared_moves() {
     run(&mut tracker, b"\x16SET @a = ?", MODERN, prepared);
     assert!(tracker.user_variables.contains("a"));
 }
+
+#[test]
+fn a_reset_after_a_move_counts_no_warnings() {
+    let mut tracker = with_statement();
+    tracker.moved();
+
+    let mut reset = tracker.read(vec![com::RESET, 1, 0, 0, 0], MODERN);
+    let mut response = tracker.send(&mut reset, MODERN);
+    assert_eq!(reset.payload, [com::PING]);
+
+    let mut reply = vec![wire::OK, 0, 0, 2, 0, 1, 0];
+    response.process_packet(&mut reply, &mut tracker.reports);
+    assert_eq!(reply, super::ok(2));
+}
