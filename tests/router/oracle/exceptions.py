@@ -145,4 +145,17 @@ def keep_variable_type(session):
     return steps
 
 
-AVOIDED = [name_hidden_variable, keep_parameter_type, keep_variable_type]
+def keep_cursor(session):
+    """no cursor for a statement that has had one, which mysqld cannot answer if its first execution had one"""
+    steps, with_cursor = [], set()
+    for step in session.steps:
+        method, slot, *_ = *step.split(",,"), ""
+        if method == "!execute" and step.endswith(",,cursor"):
+            with_cursor.add(slot)
+        elif method == "!execute" and slot in with_cursor:
+            step += ",,cursor"
+        steps.append(step)
+    return steps
+
+
+AVOIDED = [name_hidden_variable, keep_parameter_type, keep_variable_type, keep_cursor]
