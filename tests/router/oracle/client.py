@@ -11,6 +11,7 @@ SESSION_TRACK, DEPRECATE_EOF, QUERY_ATTRIBUTES = 1 << 23, 1 << 24, 1 << 27
 # Long passwords and flags, a schema, protocol 4.1, transactions, batches, multiple results and authentication plugins.
 BASIC = 0x000FA20D
 MORE_RESULTS, CURSOR_EXISTS, METADATA_CHANGED, STATE_CHANGED = 1 << 3, 1 << 6, 1 << 10, 1 << 14
+AUTOCOMMIT = 1 << 1
 OUT_PARAMETERS = 1 << 12
 # A kind of tracker data.
 TRANSACTION_STATE = 5

@@ -1,7 +1,7 @@
 """All that `tests/run moves` leaves out or tolerates. The summary counts each reason."""
 import re
 
-from .client import METADATA_CHANGED, STATE_CHANGED, TRANSACTION_STATE
+from .client import AUTOCOMMIT, METADATA_CHANGED, MORE_RESULTS, STATE_CHANGED, TRANSACTION_STATE
 
 # `mysqltest`: these includes are ignored. They skip a test that can run here, or set a GTID mode that is already off.
 IGNORED_INCLUDES = r"include/(no_valgrind_without_big|not_as_root|rpl/set_gtid_mode_(on|off))\.inc"
@@ -41,6 +41,11 @@ def without_reports(packet):
     return plain | {"status": packet["status"] & ~STATE_CHANGED}
 
 
+def without_transaction_state(packet):
+    tracked = [change for change in packet.get("tracked", []) if change[0] != TRANSACTION_STATE]
+    return packet | {"tracked": tracked} if tracked else without_reports(packet)
+
+
 def texts_of_last_step(steps):
     """Returns the SQL that the last step may run. A failed attempt to prepare leaves the slot's previous statement."""
     if not steps[-1].startswith("!execute"):
@@ -60,8 +65,20 @@ def unrequested_state(packet, steps):
     """mysqld reports a transaction's state although the client does not track it"""
     if any("session_track_transaction_info =" in step for step in steps):
         return packet
-    tracked = [change for change in packet.get("tracked", []) if change[0] != TRANSACTION_STATE]
-    return packet | {"tracked": tracked} if tracked else without_reports(packet)
+    return without_transaction_state(packet)
+
+
+def earlier_state(packet, steps):
+    """a client that begins to track an open transaction also learns of its earlier statements"""
+    if re.search(r"(BEGIN|START|autocommit|p_begin|p_manual).*session_track_transaction_info =", " ".join(steps)):
+        return without_transaction_state(packet)
+    return packet
+
+
+def early_reports(packet, steps):
+    """in a batch that changes the tracked variables, the earlier statements report all variables"""
+    changes_later = re.search(r"; .*session_track_system_variables =", steps[-1])
+    return without_reports(packet) if changes_later and packet.get("status", 0) & MORE_RESULTS else packet
 
 
 def changed_table(packet, steps):
@@ -71,8 +88,8 @@ def changed_table(packet, steps):
 
 
 def inherited_row_count(packet, steps):
-    """a procedure that only sets its parameters returns the previous statement's ROW_COUNT()"""
-    is_call = any(text.startswith("CALL p_out") for text in texts_of_last_step(steps))
+    """a procedure that only sets its parameters or gets diagnostics returns the previous statement's ROW_COUNT()"""
+    is_call = any(re.match(r"CALL p_(out|diagnostics)\b", text) for text in texts_of_last_step(steps))
     return packet | {"affected": 0} if "affected" in packet and is_call else packet
 
 
@@ -85,7 +102,15 @@ def reset_schema_charset(packet, steps):
     return {"row": None} if re.search(rb"(character_set|collation)_database", packet["row"] or b"") else packet
 
 
-MASKS = [track_variables, unrequested_state, changed_table, inherited_row_count, reset_schema_charset]
+def reset_autocommit_flag(packet, steps):
+    """a reset sets the autocommit flag although the default is off, and a move corrects it"""
+    if "status" in packet and "!global,,autocommit = 0" in steps and "!reset_connection" in steps:
+        return packet | {"status": packet["status"] & ~AUTOCOMMIT}
+    return packet
+
+
+MASKS = [track_variables, unrequested_state, earlier_state, early_reports, changed_table, inherited_row_count,
+         reset_schema_charset, reset_autocommit_flag]
 
 
 def lost_report(direct, routed, flushed):
