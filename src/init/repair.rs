@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::observe::LOCK_WAIT;
 use super::verdict::POLL;
 use crate::check::privileges;
+use crate::check::report::Verdict;
 use crate::config::Config;
 use crate::local_server::fingerprint::{self, TLS};
 use crate::local_server::target::own_target;
@@ -36,6 +37,8 @@ const NO_LIMITS: &str = "WITH MAX_QUERIES_PER_HOUR 0 MAX_UPDATES_PER_HOUR 0 MAX_
 enum Login {
     NoAnswer,
     Works,
+    /// The agent works, but `check` warns.
+    LacksOptionalPrivileges,
     LacksPrivileges,
     Denied,
 }
@@ -52,7 +55,7 @@ impl Repair {
     /// Returns the members on which the account is broken, and the result of the login there.
     fn failed_logins(&self) -> impl Iterator<Item = (&str, Login)> {
         let logins = self.logins.iter().map(|(name, login)| (name.as_str(), *login));
-        logins.filter(|(_, login)| matches!(login, Login::LacksPrivileges | Login::Denied))
+        logins.filter(|(_, login)| *login > Login::Works)
     }
 }
 
@@ -114,10 +117,12 @@ impl Repairer<'_> {
             logins.get(me)
         };
 
+        let login_on_primary = topology.primary.as_ref().and_then(|primary| logins.get(primary));
+        let works_on_primary = login_on_primary == Some(&Login::Works);
+
         let statements = match worst {
             Some(Login::Denied) => {
-                let login_on_primary = topology.primary.as_ref().and_then(|primary| logins.get(primary));
-                let primary_confirms_password = !is_primary && login_on_primary == Some(&Login::Works);
+                let primary_confirms_password = !is_primary && works_on_primary;
                 if !primary_confirms_password {
                     self.check_password_is_shared(cluster, user, password, &logins)?;
                 }
@@ -125,7 +130,9 @@ impl Repairer<'_> {
                 let may_unlock = locked_on.is_empty();
                 self.reset_statements(cluster, user, password, &accounts, may_unlock)
             }
-            Some(Login::LacksPrivileges) => accounts
+            // A repair here could get a healthy replica fenced, and the primary's repair will reach it anyway.
+            Some(Login::LacksOptionalPrivileges) if !is_primary && !works_on_primary => return Ok(None),
+            Some(Login::LacksOptionalPrivileges | Login::LacksPrivileges) => accounts
                 .iter()
                 .flat_map(|account| self.grants(user, password, &account.text_or_empty("Host")))
                 .collect(),
@@ -212,19 +219,13 @@ impl Repairer<'_> {
         }
 
         match result {
-            Ok(grants) => {
-                let has_privileges = if is_agent {
-                    let (_, missing) = privileges::missing(&grants, &self.config.heartbeat.schema);
-                    missing.is_empty()
-                } else {
-                    grants.has("REPLICATION SLAVE")
-                };
-                if has_privileges {
-                    Login::Works
-                } else {
-                    Login::LacksPrivileges
-                }
-            }
+            Ok(grants) if is_agent => match privileges::missing(&grants, &self.config.heartbeat.schema) {
+                (Verdict::Pass, _) => Login::Works,
+                (Verdict::Warn, _) => Login::LacksOptionalPrivileges,
+                (Verdict::Fail, _) => Login::LacksPrivileges,
+            },
+            Ok(grants) if grants.has("REPLICATION SLAVE") => Login::Works,
+            Ok(_) => Login::LacksPrivileges,
             Err(error) if is_agent && error.code() == Some(code::OFFLINE_MODE) => Login::LacksPrivileges,
             Err(MysqlError::AccessDenied { .. } | MysqlError::Server { code: BLOCKED, .. }) => Login::Denied,
             // The account has reached its own limit, and not the server's.
@@ -482,7 +483,7 @@ impl Repairer<'_> {
                     }
                 }
 
-                if is_agent && before == Login::LacksPrivileges {
+                if is_agent && matches!(before, Login::LacksOptionalPrivileges | Login::LacksPrivileges) {
                     let _ = kill_other_sessions(target).await;
                 }
             }

@@ -72,6 +72,17 @@ fn the_primary_repairs_every_server() {
             break_everywhere(cluster, &sql).await;
             repairs(cluster, "db1").await;
         }
+
+        // As after an upgrade from 0.3.0, when each container runs `init`.
+        break_everywhere(cluster, "REVOKE TRIGGER ON *.* FROM mysql_ha_agent").await;
+        at_rest(cluster, "db1").await;
+        let on_replica = init(cluster, "db2").await.expect_code(0);
+        assert!(
+            !on_replica.stdout.contains("repair the MySQL accounts"),
+            "{on_replica:?}"
+        );
+        repairs(cluster, "db1").await;
+
         assert_eq!(epoch(cluster).await, before);
         bed.end().await;
     });
