@@ -556,6 +556,23 @@ fn servers_that_stopped_while_the_sites_were_apart_stay_read_only() {
 }
 
 #[test]
+fn a_new_standby_leader_stops_acknowledging_before_it_leaves_the_sync_set() {
+    Sites::script(|it| {
+        // Otherwise the change to the source would disable semi-sync a moment later.
+        it.cut_until = u64::MAX;
+        let target = (it.sites[1].primary().unwrap() + 1) % 3;
+        it.until("the target acknowledges", |it| {
+            it.sites[1].servers[target].replica_enabled
+        });
+
+        it.sites[1].ask_for_a_switchover(target);
+        it.until("the target leads", |it| it.sites[1].primary() == Some(target));
+        assert!(!it.sites[1].servers[target].replica_enabled);
+        assert_eq!(it.sites[1].source(target), None);
+    });
+}
+
+#[test]
 fn a_failover_needs_no_standby() {
     Sites::script(|it| {
         it.cut_until = u64::MAX;

@@ -11,7 +11,7 @@ use crate::decision::{Outcome, Ruling, require};
 use crate::eligibility::candidates;
 use crate::local_state::LocalState;
 use crate::message::{incident, plural};
-use crate::model::action::{MysqlKind, Op, Path, Purpose, Record};
+use crate::model::action::{MysqlAction, MysqlKind, Op, Path, Purpose, Record};
 use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
@@ -248,6 +248,11 @@ fn lead_standby(ctx: &Context<'_>, local: &mut LocalState, fenced: &OldPrimaryFe
     outcome.enables_writes = true;
     if !ctx.leased() || !ctx.healthy() {
         return outcome;
+    }
+
+    // The publication removes this server from the sync set. A switchover's target still acknowledges the old leader.
+    if ctx.facts().is_some_and(|facts| facts.semi_sync.may_acknowledge()) {
+        return outcome.mysql(MysqlAction::StopIo);
     }
 
     outcome.write(Purpose::Publish, publication(ctx, local, fenced))
