@@ -272,6 +272,7 @@ impl Controller {
         if let Some(outcome) = gtid_reset::step(ctx) {
             // A replica that remembered its running applier would take our stop for an operator's.
             *state = State::default();
+            local.history.expect_reset();
             return Some(outcome.by(Rule::ResetGtids));
         }
         try_rule!(Rule::EndMaintenance, maintenance::end(ctx, Role::Replica));

@@ -109,6 +109,11 @@ impl History {
         self.is_broken |= has_forgotten_gtids(ctx);
     }
 
+    /// Keeps the next reading from being compared with earlier ones, because the agent itself is resetting the GTIDs.
+    pub(crate) fn expect_reset(&mut self) {
+        self.baseline = None;
+    }
+
     /// Checks a new reading against the baseline, and then makes it the baseline.
     ///
     /// Sets `is_broken` if GTIDs have vanished, or if a replica has gained the primary's GTIDs without receiving them.

@@ -729,6 +729,22 @@ fn resetting(executed: GtidSet, after: GtidSet) -> World {
 }
 
 #[test]
+fn a_member_is_not_detached_for_the_reset_that_it_was_asked_for() {
+    let mut world = resetting(gtids(9), gtids(3));
+    world.assert_step(&["ResetGtids"]);
+
+    // The reading that shows the result began no later than that step.
+    world.facts().executed = gtids(3);
+    world.agent("db2").executed = gtids(3);
+    let finished = world.step();
+    world.commit(&finished);
+    assert!(world.topology().detached.is_empty());
+
+    world.wait(Duration::from_millis(200));
+    assert_ne!(world.step().rule, Rule::Detach);
+}
+
+#[test]
 fn an_erased_member_gets_no_gtids_and_stays_detached() {
     for after in [gtids(3), GtidSet::new()] {
         let mut world = resetting(GtidSet::new(), after);
