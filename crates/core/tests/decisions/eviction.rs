@@ -587,6 +587,36 @@ fn used_as_recorded(case: Add<'_>) {
             })
         },
     );
+
+    let adopted = || {
+        both().with(|w| {
+            let semi_sync = w.facts().semi_sync.replica.as_mut().unwrap();
+            semi_sync.enabled = false;
+            semi_sync.active = false;
+            w.topology().durability.degraded = true;
+        })
+    };
+    case(
+        Rule::ReconcileAcks,
+        "following",
+        "Replicate",
+        "the account changes before commits depend on this replica",
+        adopted(),
+    );
+    case(
+        Rule::ReconcileAcks,
+        "following",
+        "Acknowledge",
+        "commits may be waiting: it acknowledges before it changes the account",
+        adopted().with(|w| w.topology().durability.degraded = false),
+    );
+    case(
+        Rule::ReconcileAcks,
+        "following",
+        "Acknowledge",
+        "the change of account has failed: it acknowledges with the old one",
+        adopted().with(|w| w.failed(MysqlKind::Replicate, "denied", NOW - ms(1), true)),
+    );
 }
 
 /// Returns the `topology` that a decision writes, and the transaction's other operations.

@@ -103,7 +103,7 @@ fn run_phase(server: Available<'_>, replica: &mut Replica, local: &mut LocalStat
         Phase::ChangingSource => source::attach(server, replica, local).by(Rule::ChangeSource),
 
         // The channel acknowledges if it should, and delivers.
-        Phase::EnablingAcks(outcome) => outcome.by(Rule::ReconcileAcks),
+        Phase::EnablingAcks(outcome) => steady::change_account_before(server, replica, outcome).by(Rule::ReconcileAcks),
         Phase::Reconnecting(outcome) => outcome.by(Rule::Reconnect),
         Phase::Broken(outcome) => outcome.by(Rule::ReplicationBroken),
         Phase::Replicating(evidence) => steady::maintain(evidence, replica, local),

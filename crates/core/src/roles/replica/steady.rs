@@ -136,6 +136,20 @@ pub(super) fn persist_read_only(ctx: &Context<'_>) -> Option<MysqlAction> {
     (is_managed || replaced::is_local(ctx)).then_some(MysqlAction::PersistReadOnly)
 }
 
+/// Returns a change of account that can start now, or else `enable_acks`. The change disconnects the replica, which
+/// would block commits once the primary waits for its acknowledgements.
+pub(super) fn change_account_before(server: Available<'_>, replica: &mut Replica, enable_acks: Outcome) -> Outcome {
+    // Commits may be waiting already, and a login with the new account can take seconds to fail.
+    if server.topology.durability.is_enforced() {
+        return enable_acks;
+    }
+
+    match change_account(server.ctx, replica, server.upstream) {
+        Some(change) if !change.actions.is_empty() => change,
+        _ => enable_acks,
+    }
+}
+
 /// Switches the channel to the configured replication account, or to its rotated password. A sync set member
 /// acknowledges only once the account is recorded ([`crate::durability::eviction`]). If a new account's login
 /// fails, the channel is left unchanged.
