@@ -210,7 +210,12 @@ fn describe_error(channel: &Channel) -> Option<Message> {
     const CLONE: &str = "run 'mysql-ha-agent standby follow --clone' on the standby, which replaces its data";
 
     if !channel.sql_running && !channel.sql_error.is_empty() {
-        let hint = format!("fix the cause and run START REPLICA on the standby leader, or {CLONE}");
+        let hint = if channel.heartbeat_conflict {
+            "the agent repairs its heartbeat table, except in a pause; if this lasts, see the standby leader's log"
+                .into()
+        } else {
+            format!("fix the cause and run START REPLICA on the standby leader, or {CLONE}")
+        };
         return Some(Message::new(&channel.sql_error).with_hint(hint));
     }
 
@@ -320,16 +325,26 @@ fn obstacle_on_source(remote: &RemoteView, link: &Link, local: &ServerFacts) -> 
 
 /// Reports that too few of the standby's replicas could acknowledge commits after a takeover, if that is so.
 fn too_few_acknowledgers(ctx: &Context<'_>, durability: &Durability) -> Option<Message> {
-    let count = acknowledging_members(ctx, durability).count();
+    let acknowledging: Vec<&String> = acknowledging_members(ctx, durability).collect();
+    let count = acknowledging.len();
     if !durability.has_sync_set() || durability.is_enough(count) {
         return None;
     }
 
-    let text = format!(
+    let message = Message::new(format!(
         "{count} of {} required replicas of the standby could acknowledge",
         durability.ack_count()
-    );
-    Some(text.into())
+    ));
+
+    let members = ctx.topology()?.record.members.keys();
+    let others: Vec<&str> = members
+        .filter(|name| *name != ctx.me() && !acknowledging.contains(name))
+        .map(String::as_str)
+        .collect();
+    if others.is_empty() {
+        return Some(message);
+    }
+    Some(message.and(format!("not acknowledging: {}", others.join(", "))))
 }
 
 /// Describes a lag that is too high for a site switchover.

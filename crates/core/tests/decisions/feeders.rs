@@ -334,6 +334,16 @@ fn a_dead_feeder_casts_no_doubt_unless_it_is_replaced() {
 }
 
 #[test]
+fn replicas_that_do_not_acknowledge_are_named() {
+    let mut world = fed();
+    world.agent("db2").acknowledging = false;
+    world.agent("db3").acknowledging = false;
+
+    let why = obstacle(&mut world);
+    assert!(why.ends_with("not acknowledging: db2, db3"), "{why}");
+}
+
+#[test]
 fn a_former_leader_has_fed_the_other_members() {
     let mut world = fed().with(|w| w.topology().link.as_mut().unwrap().upstreams.extend([uuid("db2")]));
     world.agent("db2").ineligible = vec![Ineligibility::new(IneligibleKind::Filters, "why")];
@@ -374,6 +384,19 @@ fn kept_data_is_not_ready_until_all_of_the_leaders_was_verified() {
     );
     follow(&mut world, other, Data::Continue);
     assert!(obstacle(&mut world).contains("mysql-ha-agent verify"));
+}
+
+#[test]
+fn a_conflict_in_the_heartbeat_table_is_no_reason_for_a_clone() {
+    let mut world = fed();
+    world.channel().sql_running = false;
+    world.channel().sql_errno = 1062;
+    world.channel().sql_error = "error 1062".into();
+    assert!(obstacle(&mut world).contains("--clone"));
+
+    world.channel().heartbeat_conflict = true;
+    let why = obstacle(&mut world);
+    assert!(why.contains("error 1062") && !why.contains("clone"), "{why}");
 }
 
 #[test]
