@@ -40,6 +40,8 @@ impl Bench<'_> {
             .subcommand_within("db4", &["verify"], LIMIT)
             .await
             .expect_code(0);
+        self.make_db4_the_leader().await;
+
         wait_for("db2 feeds a standby that is ready", LIMIT, async || {
             sleep(Duration::from_millis(500)).await;
             let result = self.is_linked().await;
@@ -55,6 +57,26 @@ impl Bench<'_> {
             result
         })
         .await;
+    }
+
+    /// The GTID reset of `--keep-data` ends with an election, which either member can win.
+    async fn make_db4_the_leader(&self) {
+        let standby = self.standby();
+        let status = wait_for("the standby is ready", LIMIT, async || {
+            sleep(Duration::from_millis(500)).await;
+            let status = self.status(standby).await;
+            if !is_ready(&status) {
+                return Err(trial::describe(&status));
+            }
+            Ok(status)
+        })
+        .await;
+
+        if status["link"]["leader"] != "db4" {
+            println!("sweep: moving the standby leader to db4");
+            let promotion = standby.subcommand_within("db4", &["promote", "db4"], LIMIT).await;
+            promotion.expect_code(0);
+        }
     }
 
     /// Fails unless both sides are ready, and db2 feeds db4.
