@@ -436,6 +436,8 @@ actions:
     do: snapshot; sleep 2; kill; restore {host}; sh rm {data}/auto.cnf; boot; run rejoin --data-complete
     undo: rebuild
     on: *replicas
+    # A standby knows its upstreams by server_uuid, which no member has any more.
+    cause: [db2, db3, db4, a server that was replaced]
   restore-with-other-uuid:
     do: at db3 snapshot; sleep 2; kill; restore db3; boot
     undo: rebuild
