@@ -1292,3 +1292,15 @@ fn removal_drops_the_incarnation_and_a_winner_needs_none() {
     // After a reboot the winner votes as the last writer. The floor covers what it acknowledged as a replica.
     assert!(!recorded(&voted().step()).incarnations.contains_key("db2"));
 }
+
+#[test]
+fn semi_sync_is_disabled_only_once_on_a_server_that_cannot_be_read() {
+    let mut world = replica();
+    world.topology().durability.sync.retain(|name| name != "db2");
+    world.view.server.unsupported = Some("gtid_mode is ON_PERMISSIVE".into());
+    assert_eq!(world.step().rule, Rule::DisableAcks);
+
+    world.now = world.now + Duration::from_millis(100);
+    world.succeeded(MysqlKind::Acknowledge, world.now);
+    assert!(world.step().outcome.actions.is_empty());
+}
