@@ -420,6 +420,11 @@ actions:
   schema-read-only: {do: ALTER DATABASE app READ ONLY = 1, undo: ALTER DATABASE app READ ONLY = 0, local: true,
     on: *replicas}
   write-myisam: {do: "INSERT INTO app.isam VALUES (1)"}
+  skip-by-server-id:
+    do: SET GLOBAL server_id = 1; sleep 2; SET GLOBAL server_id = 1002
+    undo: rebuild
+    on: [replica]
+    cause: [skipped, left out]
   write-on-replica:
     do: SET GLOBAL super_read_only = OFF; INSERT INTO app.data VALUES (20, 20); SET GLOBAL super_read_only = ON
     undo: rebuild

@@ -308,21 +308,24 @@ fn find_gap(ctx: &Context<'_>) -> Option<GtidSet> {
     }
     let writer = topology.members.get(&lease.name)?;
 
+    let published = [&lease.watermark, &topology.durability.floor];
+    published
+        .into_iter()
+        .find_map(|set| gap_in(facts, set, &writer.server_uuid))
+}
+
+/// Returns the transactions that the local server has skipped in `published`, a set that the writer has executed.
+pub(crate) fn gap_in(facts: &ServerFacts, published: &GtidSet, writer_uuid: &str) -> Option<GtidSet> {
     let mut local_sets = vec![facts.received()];
     // The retrieved set still lists transactions that the applier has passed, and whose GTIDs were lost since.
     if facts.commits_in_order {
         local_sets.push(facts.executed.clone());
     }
 
-    for local in &local_sets {
-        for published in [&lease.watermark, &topology.durability.floor] {
-            let gap = skipped_part(published, local, &writer.server_uuid);
-            if !gap.is_empty() {
-                return Some(gap);
-            }
-        }
-    }
-    None
+    local_sets
+        .iter()
+        .map(|local| skipped_part(published, local, writer_uuid))
+        .find(|gap| !gap.is_empty())
 }
 
 /// Returns the transactions of `published`, a set that the writer has executed, which `local` lacks although it has a

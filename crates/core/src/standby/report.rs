@@ -6,7 +6,7 @@ use super::choice::{self, Choice};
 use super::{trust, upstream, versions};
 use crate::context::Context;
 use crate::durability::members::acknowledging_members;
-use crate::eligibility::rehearsals;
+use crate::eligibility::{problems, rehearsals};
 use crate::message::{describe_errant, plural};
 use crate::model::action::MysqlKind;
 use crate::model::facts::{Channel, IoThread, ServerFacts};
@@ -14,7 +14,7 @@ use crate::model::gtid::GtidSet;
 use crate::model::link::{Link, LinkReport};
 use crate::model::message::Message;
 use crate::model::records::{Durability, Topology};
-use crate::model::remote::RemoteView;
+use crate::model::remote::{RemoteServer, RemoteView};
 use crate::model::time::milliseconds;
 use crate::recovery::errant;
 
@@ -26,6 +26,9 @@ const MAX_REPORT_AGE: Duration = Duration::from_secs(3);
 
 /// The lag up to which a site switchover starts. Writes are down while the standby catches up.
 const MAX_LAG: Duration = Duration::from_secs(1);
+
+/// The hint for a standby that cannot get the right data by replication.
+const CLONE: &str = "run 'mysql-ha-agent standby follow --clone' on the standby, which replaces its data";
 
 /// Returns the state of the link for this agent to publish. `lag` is the local server's. `None` if this agent does not
 /// hold `master`, or lacks a reading that the report needs.
@@ -207,8 +210,6 @@ fn describe_divergence(ctx: &Context<'_>, link: &Link) -> Message {
 
 /// Returns the error that has stopped the channel's applier or IO thread, if any, with a hint.
 fn describe_error(channel: &Channel) -> Option<Message> {
-    const CLONE: &str = "run 'mysql-ha-agent standby follow --clone' on the standby, which replaces its data";
-
     if !channel.sql_running && !channel.sql_error.is_empty() {
         let hint = if channel.heartbeat_conflict {
             "the agent repairs its heartbeat table, except in a pause; if this lasts, see the standby leader's log"
@@ -282,6 +283,13 @@ fn obstacle(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> Option<Mes
         return Some(obstacle);
     }
 
+    if let Some(obstacle) = trust::unobserved_upstream(ctx, &link.upstreams) {
+        return Some(obstacle);
+    }
+    if let Some(obstacle) = skipped_transactions(ctx, facts, source) {
+        return Some(obstacle);
+    }
+
     let has_switchover_request = remote.pending(false).is_some();
     let may_be_handing_over = !link.remote.is_cluster() || has_switchover_request || remote.offer(link).is_some();
     if !source.writable && !may_be_handing_over {
@@ -321,6 +329,26 @@ fn obstacle_on_source(remote: &RemoteView, link: &Link, local: &ServerFacts) -> 
     }
 
     rehearsals::local_obstacle(agent).map(|obstacle| obstacle.why)
+}
+
+/// Describes the source's transactions that the standby leader lacks although it has later ones, if any. The lag does
+/// not show them.
+fn skipped_transactions(ctx: &Context<'_>, facts: &ServerFacts, source: &RemoteServer) -> Option<Message> {
+    // A gap outlasts a failover at the source.
+    let mut writers = vec![&source.server_uuid];
+    if let Some(topology) = ctx.view.server.remote.cluster.topology.record() {
+        writers.extend(topology.members.values().map(|member| &member.server_uuid));
+    }
+    let gap = writers
+        .into_iter()
+        .find_map(|uuid| problems::gap_in(facts, &source.executed.of_server(uuid), uuid))?;
+
+    let text = format!(
+        "data is missing: {} has skipped {}",
+        ctx.me(),
+        plural(gap.count(), "transaction")
+    );
+    Some(Message::new(text).with_hint(format!("if this lasts, {CLONE}")))
 }
 
 /// Reports that too few of the standby's replicas could acknowledge commits after a takeover, if that is so.

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use super::upstream;
 use crate::context::Context;
-use crate::eligibility::upstream_replicas;
+use crate::eligibility::{problems, upstream_replicas};
 use crate::model::action::MysqlKind;
 use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
-use crate::model::records::{AgentRecord, MemberState, Topology};
+use crate::model::records::{AgentRecord, IneligibleKind, MemberState, Topology};
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
 use crate::model::unverified::Unverified;
@@ -213,6 +213,23 @@ pub(crate) fn unproven_upstream(ctx: &Context<'_>, final_set: &GtidSet) -> Optio
             Some(report) => why_report_is_no_proof(&report, final_set),
             None => describe_newly_silent(ctx, uuid),
         })
+}
+
+/// Describes an upstream that runs but cannot be read, if there is one. [`unproven_upstream`] would wait in vain for its
+/// report, with writes disabled.
+pub(super) fn unobserved_upstream(ctx: &Context<'_>, upstreams: &BTreeSet<String>) -> Option<Message> {
+    for report in upstreams.iter().filter_map(|uuid| find_report(ctx, uuid)) {
+        let agent = &report.agent.record;
+        let is_running = agent.server.as_ref().is_some_and(|server| server.healthy);
+        if is_running && let Some(why) = problems::published(agent, IneligibleKind::Unobserved) {
+            let subject = format!(
+                "the standby has replicated from {}, which cannot be checked",
+                agent.name
+            );
+            return Some(why.clone().context(subject));
+        }
+    }
+    None
 }
 
 /// Returns why the report on an upstream does not prove that it has passed on `final_set`. `None` if it does, or

@@ -344,6 +344,34 @@ fn replicas_that_do_not_acknowledge_are_named() {
 }
 
 #[test]
+fn a_former_feeder_that_cannot_be_read_is_an_obstacle() {
+    let mut world = fed().with(|w| connect(w, "db9"));
+    report(db8(&mut world), IneligibleKind::Unobserved);
+    db8(&mut world).server.as_mut().unwrap().reading_age_ms = Some(10_000);
+    assert!(obstacle(&mut world).contains("db8"));
+
+    db8(&mut world).server.as_mut().unwrap().healthy = false;
+    assert_eq!(obstacle(&mut world), "");
+}
+
+#[test]
+fn a_gap_in_the_leaders_transactions_is_an_obstacle() {
+    let with_own = |numbers| gtids(9).union(&format!("{}:{numbers}", uuid("db7")).parse().unwrap());
+    let mut world = fed();
+    world.view.server.remote.head.as_mut().unwrap().executed = with_own("1-20");
+
+    world.facts().executed = with_own("1-18");
+    assert_eq!(obstacle(&mut world), "");
+
+    world.facts().executed = with_own("1-5:9-18");
+    let why = obstacle(&mut world);
+    assert!(why.contains("db1 has skipped 3 transactions"), "{why}");
+
+    world.view.server.remote.head.as_mut().unwrap().server_uuid = uuid("db9");
+    assert_eq!(obstacle(&mut world), why, "after a failover at the source");
+}
+
+#[test]
 fn a_former_leader_has_fed_the_other_members() {
     let mut world = fed().with(|w| w.topology().link.as_mut().unwrap().upstreams.extend([uuid("db2")]));
     world.agent("db2").ineligible = vec![Ineligibility::new(IneligibleKind::Filters, "why")];
