@@ -109,13 +109,13 @@ impl Bench<'_> {
         let statuses = [status("db3").await, status("db5").await];
         (outcome.ready, outcome.status) = (statuses.iter().any(is_ready), describe(&statuses));
         if !outcome.ready {
+            self.clusters.renice(0);
             if let [case] = &outcome.applied.clone()[..] {
                 outcome.fail(Check::Cause, trial::names_cause(case, &outcome.status));
                 self.keep_if_undone(applied, outcome).await;
             }
             return;
         }
-        self.clusters.renice(-20);
         let since = Instant::now();
         let drill = self
             .standby()

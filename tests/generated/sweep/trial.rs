@@ -140,6 +140,10 @@ impl<'a> Bench<'a> {
             self.history = outcome.broken.is_empty().then(|| outcome.earlier.clone());
             return outcome;
         }
+        // A standby that the other clusters starve of processor time lags, and is not ready for that reason.
+        if on_standby.is_some() {
+            self.clusters.renice(-20);
+        }
         sleep(NOTICE).await;
         outcome.fail(Check::Primary, self.primary_is_unharmed(epoch).await);
         match on_standby {
