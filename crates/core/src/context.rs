@@ -174,12 +174,14 @@ impl<'a> Context<'a> {
     /// Returns our attempts at this kind of action.
     pub(crate) fn attempts(&self, kind: MysqlKind) -> Attempts<'a> {
         Attempts {
+            kind,
             last: self.actions().last(kind),
+            read_at: self.facts_at(),
             now: self.now,
         }
     }
 
-    /// Returns false while `action` backs off after a failure.
+    /// Returns false while `action` backs off ([`Attempts::is_withheld`]).
     pub(crate) fn is_due(&self, action: &Action) -> bool {
         match action {
             Action::Mysql(action) => !self.attempts(action.kind()).is_withheld(),

@@ -89,7 +89,7 @@ impl Outcome {
         self.act(Action::Write(Write { purpose, ops }))
     }
 
-    /// Removes the actions that back off after a failure.
+    /// Removes the actions that back off.
     pub(super) fn withhold_retries(&mut self, ctx: &Context<'_>) {
         self.actions.retain(|action| ctx.is_due(action));
     }

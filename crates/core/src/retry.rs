@@ -1,8 +1,8 @@
 //! Retry delays and backoff. Each purpose has one [`Retry`] policy, and all of them are listed here.
 //!
 //! A busy executor drops requests, so a rule repeats its MySQL action in every step until [`Attempts`] shows a result.
-//! If [`after_failure`] lists the action, the controller withholds it after a failure, and the upkeep reports that
-//! ([`super::plan`]). Otherwise the rule asks whether its policy is due.
+//! If [`backoff`] lists the action, the controller withholds it after a failure, which the upkeep reports
+//! ([`super::plan`]), and after a success that no reading shows yet. Otherwise the rule asks whether its policy is due.
 
 use std::time::Duration;
 
@@ -77,17 +77,15 @@ pub(crate) const EVICT_AGAIN: Retry = every(secs(60));
 /// Ending the delayed logins of an evicted member. Its readmission waits for that.
 pub(crate) const END_LOGIN_DELAYS: Retry = every(secs(2));
 
-/// Returns the policy by which the controller withholds a failed action. `None` if a failure is an answer that its rule
-/// acts on, such as an unreachable host or a blocking session.
-fn after_failure(failure: &Failure) -> Option<Retry> {
+/// Returns the policy by which the controller withholds an action. `None` if a failure is an answer that its rule acts
+/// on, such as an unreachable host or a blocking session.
+fn backoff(kind: MysqlKind) -> Option<Retry> {
     use MysqlKind as Kind;
-    Some(match failure.kind {
+    Some(match kind {
         // Writes are down meanwhile. This only keeps an immediate failure from repeating 300 times a second.
         Kind::EnableWrites | Kind::StopIo => every(Duration::from_millis(100)),
         // Durability, a claim or a rejoin waits for these.
         Kind::AwaitAcknowledgements | Kind::RestoreFlushing | Kind::ReconcileHeartbeats => every(secs(1)),
-        // Nothing was attempted, because a backup is running.
-        Kind::Evict | Kind::Readmit | Kind::FindLocked if !failure.touched => every(secs(2)),
         Kind::Acknowledge | Kind::SetSuperReadOnly | Kind::ResetGtids => every(secs(5)),
         Kind::Clone => CLONE,
         Kind::PersistReadOnly | Kind::CreateHeartbeatTable | Kind::RemoveSource => every(secs(10)),
@@ -96,6 +94,15 @@ fn after_failure(failure: &Failure) -> Option<Retry> {
         Kind::Evict | Kind::FindLocked => every(secs(60)),
         _ => return None,
     })
+}
+
+/// Returns the policy by which the controller withholds a failed action, if it does.
+fn after_failure(failure: &Failure) -> Option<Retry> {
+    match failure.kind {
+        // Nothing was attempted, because a backup is running.
+        MysqlKind::Evict | MysqlKind::Readmit | MysqlKind::FindLocked if !failure.touched => Some(every(secs(2))),
+        kind => backoff(kind),
+    }
 }
 
 /// The number of regular attempts at a repair.
@@ -169,7 +176,10 @@ pub(crate) fn is_forgotten(tries: u32, seen: Moment, now: Moment) -> bool {
 /// The attempts at one kind of action, of which the last counts. [`super::context::Context::attempts`] returns this.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Attempts<'a> {
+    pub(super) kind: MysqlKind,
     pub(super) last: Option<&'a Returned>,
+    /// When the latest reading of the server started.
+    pub(super) read_at: Option<Moment>,
     pub(super) now: Moment,
 }
 
@@ -224,11 +234,18 @@ impl<'a> Attempts<'a> {
         self.returned_at().is_none_or(|at| retry.is_due(at, self.now))
     }
 
-    /// Returns whether the controller withholds the action after a failure.
+    /// Returns whether the controller withholds the action: it has just failed, or has just succeeded and the server
+    /// could not be read since. With the old reading, its rule would ask for it again in every step.
     pub(crate) fn is_withheld(self) -> bool {
-        self.failure()
-            .and_then(after_failure)
-            .is_some_and(|retry| !self.is_due(retry))
+        let Some(last) = self.last else { return false };
+
+        let was_read_since = self.read_at.is_some_and(|at| ActionId(at) >= last.id);
+        let retry = match &last.result {
+            Err(failure) => after_failure(failure),
+            Ok(_) if was_read_since => None,
+            Ok(_) => backoff(self.kind),
+        };
+        retry.is_some_and(|retry| !self.is_due(retry))
     }
 
     /// Returns the last failure while the action is withheld for it or is being retried. Returns `None` if the

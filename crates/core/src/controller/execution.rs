@@ -252,7 +252,9 @@ mod tests {
         running.finish(&mut server, Ok(ActionResult::Done), read, now);
 
         let attempts = Attempts {
+            kind: MysqlKind::CheckBlockers,
             last: server.actions.last(MysqlKind::CheckBlockers),
+            read_at: None,
             now,
         };
         assert_eq!(attempts.since(started).result(), Some(Ok(now)));

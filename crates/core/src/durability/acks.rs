@@ -45,12 +45,6 @@ fn required_change(ctx: &Context<'_>) -> Option<bool> {
         return None;
     }
 
-    // Each change restarts the IO thread, and its effect shows only in a new reading.
-    let since_reading = ctx.attempts(MysqlKind::Acknowledge).since(ctx.facts_at()?);
-    if problems::unobserved(ctx).is_some() && since_reading.succeeded_at().is_some() {
-        return None;
-    }
-
     // A replica with another source gets its setting when it changes its source to the primary. A non-sync replica is
     // handled here whatever its source, because in a cascade it may never make that change. That exception does not
     // cover an unexpected server, which may be somebody else's replica.

@@ -244,7 +244,7 @@ fn source_delay(channel: &Channel) -> Option<Message> {
 
 /// Returns why the last reading cannot be relied on: the server is unsupported, or it runs and the reading is too old.
 /// A vote then needs a new reading.
-pub(crate) fn unobserved(ctx: &Context<'_>) -> Option<Message> {
+fn unobserved(ctx: &Context<'_>) -> Option<Message> {
     if let Some(why) = &ctx.view.server.unsupported {
         return Some(why.clone());
     }

@@ -1294,7 +1294,7 @@ fn removal_drops_the_incarnation_and_a_winner_needs_none() {
 }
 
 #[test]
-fn semi_sync_is_disabled_only_once_on_a_server_that_cannot_be_read() {
+fn a_successful_action_backs_off_while_the_server_cannot_be_read() {
     let mut world = replica();
     world.topology().durability.sync.retain(|name| name != "db2");
     world.view.server.unsupported = Some("gtid_mode is ON_PERMISSIVE".into());
@@ -1303,4 +1303,8 @@ fn semi_sync_is_disabled_only_once_on_a_server_that_cannot_be_read() {
     world.now = world.now + Duration::from_millis(100);
     world.succeeded(MysqlKind::Acknowledge, world.now);
     assert!(world.step().outcome.actions.is_empty());
+
+    // A new reading shows that somebody has enabled semi-sync again.
+    world.view.server.facts.as_mut().unwrap().1 = world.now;
+    assert_eq!(world.step().rule, Rule::DisableAcks);
 }
