@@ -14,7 +14,7 @@ use crate::model::gtid::GtidSet;
 use crate::model::link::{Link, LinkReport};
 use crate::model::message::Message;
 use crate::model::records::{Durability, Topology};
-use crate::model::remote::{RemoteServer, RemoteView};
+use crate::model::remote::RemoteView;
 use crate::model::time::milliseconds;
 use crate::recovery::errant;
 
@@ -26,9 +26,6 @@ const MAX_REPORT_AGE: Duration = Duration::from_secs(3);
 
 /// The lag up to which a site switchover starts. Writes are down while the standby catches up.
 const MAX_LAG: Duration = Duration::from_secs(1);
-
-/// The hint for a standby that cannot get the right data by replication.
-const CLONE: &str = "run 'mysql-ha-agent standby follow --clone' on the standby, which replaces its data";
 
 /// Returns the state of the link for this agent to publish. `lag` is the local server's. `None` if this agent does not
 /// hold `master`, or lacks a reading that the report needs.
@@ -210,6 +207,8 @@ fn describe_divergence(ctx: &Context<'_>, link: &Link) -> Message {
 
 /// Returns the error that has stopped the channel's applier or IO thread, if any, with a hint.
 fn describe_error(channel: &Channel) -> Option<Message> {
+    const CLONE: &str = "run 'mysql-ha-agent standby follow --clone' on the standby, which replaces its data";
+
     if !channel.sql_running && !channel.sql_error.is_empty() {
         let hint = if channel.heartbeat_conflict {
             "the agent repairs its heartbeat table, except in a pause; if this lasts, see the standby leader's log"
@@ -258,7 +257,13 @@ pub(super) fn ineligible(ctx: &Context<'_>) -> Option<Message> {
         return Some(why.clone().context(subject));
     }
 
-    unfinished_upgrade(ctx).or_else(|| trust::unverified_data(topology, ctx.me()))
+    if let Some(why) = unfinished_upgrade(ctx) {
+        return Some(why);
+    }
+
+    let unverified = trust::unverified_data(topology, ctx.me())?;
+    // `verify` would wait for skipped transactions, so the operator must hear of those first.
+    Some(skipped_transactions(ctx).unwrap_or(unverified))
 }
 
 /// Returns why a standby whose link has no problem could not take over without a long wait.
@@ -286,7 +291,7 @@ fn obstacle(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> Option<Mes
     if let Some(obstacle) = trust::unobserved_upstream(ctx, &link.upstreams) {
         return Some(obstacle);
     }
-    if let Some(obstacle) = skipped_transactions(ctx, facts, source) {
+    if let Some(obstacle) = skipped_transactions(ctx) {
         return Some(obstacle);
     }
 
@@ -333,7 +338,13 @@ fn obstacle_on_source(remote: &RemoteView, link: &Link, local: &ServerFacts) -> 
 
 /// Describes the source's transactions that the standby leader lacks although it has later ones, if any. The lag does
 /// not show them.
-fn skipped_transactions(ctx: &Context<'_>, facts: &ServerFacts, source: &RemoteServer) -> Option<Message> {
+fn skipped_transactions(ctx: &Context<'_>) -> Option<Message> {
+    if !upstream::is_connected(ctx) {
+        return None;
+    }
+    let facts = ctx.facts()?;
+    let source = upstream::source(ctx, ctx.standby()?)?;
+
     // A gap outlasts a failover at the source.
     let mut writers = vec![&source.server_uuid];
     if let Some(topology) = ctx.view.server.remote.cluster.topology.record() {
@@ -348,7 +359,8 @@ fn skipped_transactions(ctx: &Context<'_>, facts: &ServerFacts, source: &RemoteS
         ctx.me(),
         plural(gap.count(), "transaction")
     );
-    Some(Message::new(text).with_hint(format!("if this lasts, {CLONE}")))
+    let hint = "run STOP REPLICA; START REPLICA there to fetch what is missing, and then 'mysql-ha-agent verify'";
+    Some(Message::new(text).with_hint(hint))
 }
 
 /// Reports that too few of the standby's replicas could acknowledge commits after a takeover, if that is so.

@@ -12,13 +12,14 @@ use super::upstream;
 use crate::context::Context;
 use crate::eligibility::{problems, upstream_replicas};
 use crate::model::action::MysqlKind;
+use crate::model::facts::IoThread;
 use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, IneligibleKind, MemberState, Topology};
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
-use crate::model::unverified::Unverified;
+use crate::model::unverified::{Unverified, UpstreamDefect};
 use crate::verification::{self, unverified};
 
 /// Returns why the standby's data may not be the source's: a member was found to differ, or the data of the standby
@@ -77,6 +78,16 @@ pub(crate) fn track_upstreams(ctx: &Context<'_>, topology: &Topology) -> Option<
         upstreams.insert(facts.server_uuid.clone());
     }
     link.upstreams = upstreams;
+
+    // MySQL skips transactions with its own `server_id`. A reconnect fetches them later, out of order, and then the
+    // GTIDs show nothing.
+    let is_receiving = ctx.channel().is_some_and(|channel| channel.io == IoThread::Yes);
+    if is_receiving && ctx.view.server.remote.server_ids.contains(&facts.server_id) {
+        unverified_because = Some(Unverified::FaultyUpstream {
+            member: ctx.me().to_owned(),
+            defect: UpstreamDefect::MissingTransactions,
+        });
+    }
 
     // No upstream can pass on what the source's primary has not logged.
     if source_may_have_unlogged_writes(ctx) {

@@ -369,6 +369,25 @@ fn a_gap_in_the_leaders_transactions_is_an_obstacle() {
 
     world.view.server.remote.head.as_mut().unwrap().server_uuid = uuid("db9");
     assert_eq!(obstacle(&mut world), why, "after a failover at the source");
+
+    // A reconnect must not be advised for a server that has lost its GTIDs: it would apply transactions twice.
+    world.agent("db1").lacks_rows = true;
+    assert!(obstacle(&mut world).contains("it may lack rows"));
+}
+
+#[test]
+fn replicating_with_a_server_id_of_the_source_makes_the_data_unverified() {
+    let mut world = fed();
+    let own_id = world.facts().server_id;
+
+    world.facts().server_id = 7;
+    settle(&mut world);
+    world.facts().server_id = own_id;
+    let why = obstacle(&mut world);
+    assert!(why.contains("db1 may have left out transactions"), "{why}");
+
+    verify(world.topology(), &["db1", "db2", "db3"], "", true);
+    assert_eq!(obstacle(&mut world), "");
 }
 
 #[test]
