@@ -129,7 +129,7 @@ actions:
   kill-query: {do: "try KILL QUERY 1000000"}
   restart: {do: RESTART, undo: boot}
   shutdown: {do: SHUTDOWN, undo: boot}
-  # The sweep's sessions last as long as it waits for `status`, which would catch a standby in its election.
+  # Without the sleep, the agent's 10 s session expires just as the sweep reads `status`, and an election is under way.
   stop-agent: {do: stop-agent; sleep 5, undo: start-agent, on: [replica, both], cause: [agent]}
   disable-redo-log: {do: ALTER INSTANCE DISABLE INNODB REDO_LOG, undo: ALTER INSTANCE ENABLE INNODB REDO_LOG,
     cause: [redo]}
