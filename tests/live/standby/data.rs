@@ -101,6 +101,33 @@ fn a_filter_on_the_feeder_is_remembered_after_its_clone() {
 
 #[test]
 #[ignore = "needs root"]
+fn transactions_that_the_leader_skipped_are_fetched_and_verified() {
+    run("standby_skipped", async |sandbox| {
+        let bed = Bed::start(&sandbox, options()).await;
+        let west = &bed.sites.west;
+        let leader = head(west).await;
+        let own_id: u32 = leader.value("SELECT @@server_id").await;
+        let source_id: u32 = head(&bed.sites.east).await.value("SELECT @@server_id").await;
+
+        leader.execute(&[&format!("SET GLOBAL server_id = {source_id}")]).await;
+        is_not_ready(west, &["server_id"]).await;
+        bed.writers.wait_for_acknowledged(20).await;
+        leader.execute(&[&format!("SET GLOBAL server_id = {own_id}")]).await;
+        is_not_ready(west, &["has skipped", "STOP REPLICA; START REPLICA"]).await;
+
+        leader.execute(&["STOP REPLICA", "START REPLICA"]).await;
+        is_not_ready(west, &["may have left out transactions", "mysql-ha-agent verify"]).await;
+
+        // The writers only insert, so the order makes no difference.
+        command(west, "verify").await.expect_code(0);
+        bed.ready().await;
+        command(west, "standby switchover").await.expect_code(0);
+        bed.end().await;
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_filter_that_is_set_during_a_drill_rolls_it_back() {
     run("standby_late_filter", async |sandbox| {
         // Runs just before the source disables writes.
