@@ -1,7 +1,8 @@
 //! Disks that fill up, and disks that hang.
 
-use support::test_bed::{TestBed, epoch, lossless, renewed};
-use support::{Cluster, ClusterOptions, Kind, Unread, run};
+use serde_json::json;
+use support::test_bed::{LIMIT, TestBed, epoch, lossless, renewed};
+use support::{Cluster, ClusterOptions, Kind, Unread, run, wait_for};
 
 use super::accounts::wait_for_problem;
 use super::eligibility::both_warn;
@@ -86,6 +87,57 @@ fn a_nearly_full_disk_leaves_the_role_to_another() {
         both_warn(&bed.cluster, "db2", "is nearly full").await;
         bed.cluster.host("db1").kill(Kind::Mysqld);
         assert_eq!(bed.failed_over_from("db1").await, "db3");
+        bed.end().await;
+    });
+}
+
+/// The other replica has diverged, and its agent restarts while there is no primary to compare it with. The replica
+/// with the nearly full disk must not wait for it.
+#[test]
+#[ignore = "needs root"]
+fn a_nearly_full_disk_does_not_leave_the_role_to_a_diverged_replica() {
+    run("disk_last_resort", async |sandbox| {
+        sandbox.require_namespaces();
+        let options = ClusterOptions {
+            small_disks: Some(400),
+            ..lossless().standalone()
+        };
+        let bed = TestBed::start(&sandbox, options).await;
+        let cluster = &bed.cluster;
+
+        let (writable, read_only) = ("SET GLOBAL super_read_only=OFF", "SET GLOBAL super_read_only=ON");
+        let db3 = cluster.host("db3");
+        db3.execute(&[writable, "CREATE DATABASE errant", read_only]).await;
+        let is_retired = |topology: &serde_json::Value| topology["durability"]["sync"] == json!(["db2"]);
+        cluster.wait_for_topology("db3 is retired", LIMIT, is_retired).await;
+
+        cluster.nearly_fill_disk("db2", 50);
+        wait_for_problem(cluster, "db2", "is nearly full").await;
+
+        let db2 = cluster.host("db2");
+        db2.kill(Kind::Agent);
+        db3.kill(Kind::Agent);
+        cluster.host("db1").kill(Kind::Mysqld);
+        let is_vacant = |topology: &serde_json::Value| topology["primary"].is_null();
+        cluster.wait_for_topology("there is no primary", LIMIT, is_vacant).await;
+
+        db3.start(Kind::Agent);
+        wait_for("db3 abstains", LIMIT, async || {
+            let agent = cluster.tree.get("agents/db3").await?.ok_or("db3 has no agent")?;
+            if agent["row"] == "Abstain" && agent["reason"] == "diverged" {
+                return Ok(());
+            }
+            Err(agent.to_string())
+        })
+        .await;
+
+        db2.start(Kind::Agent);
+        let is_promoted = |topology: &serde_json::Value| topology["last_writer"] == "db2";
+        cluster.wait_for_topology("db2 is promoted", LIMIT, is_promoted).await;
+
+        // Only db1 can acknowledge the commits of db2.
+        cluster.start_mysqld("db1").await;
+        assert_eq!(bed.failed_over_from("db1").await, "db2");
         bed.end().await;
     });
 }

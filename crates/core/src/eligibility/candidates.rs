@@ -10,6 +10,7 @@ use crate::message::describe_errant;
 use crate::model::backlog::FAR;
 use crate::model::message::Message;
 use crate::model::records::{AgentRecord, IneligibleKind, Member, MemberState, Mode, ServerRecord, Topology};
+use crate::model::rule::Rule;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::verification;
 
@@ -40,6 +41,20 @@ pub(crate) fn is_likely_voter(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
 /// Returns whether an election expects this agent's vote, provided that it [can vote](can_vote).
 pub(crate) fn takes_part(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
     !agent.non_sync || non_sync::vote_is_wanted(ctx, &agent.name)
+}
+
+/// Returns whether an agent says that it stays out of elections, or that it is replacing its server's data.
+///
+/// Its server may look eligible meanwhile. For example, an agent that starts without a primary finds errant
+/// transactions only in the election, and does not publish them.
+fn abstains(agent: &AgentRecord) -> bool {
+    let rules = [
+        Rule::Abstain,
+        Rule::MonitorClone,
+        Rule::StartAfterClone,
+        Rule::Restoring,
+    ];
+    rules.iter().any(|rule| agent.rule == rule.name())
 }
 
 /// Returns why `to` is not promoted unless an operator names it.
@@ -82,7 +97,7 @@ pub(crate) fn yields_for_data(
 ) -> Option<Message> {
     let finding = verification::finding(topology, name)?;
 
-    let has_better_candidate = replica_agents(snapshot)
+    let has_better_candidate = rivals(snapshot)
         .filter(|other| other.mode == Mode::Automatic || mode == Mode::Manual)
         .filter(|other| can_finish_election(topology, other, name))
         .filter(|other| verification::is_worse(topology, name, &other.name))
@@ -93,10 +108,10 @@ pub(crate) fn yields_for_data(
     Some(finding.context(format!("{name} is only a last resort")))
 }
 
-/// Returns the records of all agents except the last writer's.
-fn replica_agents(snapshot: &ClusterSnapshot) -> impl Iterator<Item = &AgentRecord> {
+/// Returns the agents that a candidate might yield to: all except the last writer's and those that abstain.
+fn rivals(snapshot: &ClusterSnapshot) -> impl Iterator<Item = &AgentRecord> {
     let agents = snapshot.agents.values().map(|node| &node.record);
-    agents.filter(|agent| snapshot.last_writer() != Some(&agent.name))
+    agents.filter(|agent| snapshot.last_writer() != Some(&agent.name) && !abstains(agent))
 }
 
 /// Returns whether `candidate` could finish an election in place of the member `yielding`. It must not have failed to
@@ -123,7 +138,7 @@ fn can_finish_election(topology: &Topology, candidate: &AgentRecord, yielding: &
 pub(crate) fn yields_for_series(snapshot: &ClusterSnapshot, topology: &Topology, name: &str) -> Option<Message> {
     let why = downgrade(snapshot, name)?;
 
-    let has_newer_candidate = replica_agents(snapshot)
+    let has_newer_candidate = rivals(snapshot)
         .filter(|other| other.mode == Mode::Automatic && has_ready_server(other))
         .filter(|other| downgrade(snapshot, &other.name).is_none())
         .filter(|other| !verification::is_worse(topology, &other.name, name))
@@ -370,7 +385,7 @@ fn is_eligible(ctx: &Context<'_>, topology: &Topology, agent: &AgentRecord) -> b
     }
 
     let allows_failover = allows_promotion(agent) && agent.mode == Mode::Automatic;
-    if !allows_failover || !can_vote(ctx, agent) || !has_ready_server(agent) {
+    if !allows_failover || abstains(agent) || !can_vote(ctx, agent) || !has_ready_server(agent) {
         return false;
     }
 

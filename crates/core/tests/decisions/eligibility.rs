@@ -511,6 +511,26 @@ fn replicas_sharing_an_address_lead_as_a_last_resort() {
     assert_eq!(primary().with(|w| shares(w, "db1")).step().ineligible, vec![]);
 }
 
+/// The record of db3's server shows no problem, but its agent will not vote.
+#[test]
+fn a_last_resort_does_not_yield_to_a_member_that_abstains() {
+    let priority = |world: World| vote(&votes(world.with(little_disk_space)).step()).unwrap().priority;
+    assert_eq!(priority(vacant()), 0);
+
+    for rule in [
+        Rule::Abstain,
+        Rule::MonitorClone,
+        Rule::StartAfterClone,
+        Rule::Restoring,
+    ] {
+        assert_eq!(
+            priority(vacant().with(|w| w.publishes_rule("db3", rule))),
+            100,
+            "{rule:?}"
+        );
+    }
+}
+
 #[test]
 fn stalled_threads_are_reported_after_a_delay() {
     let mut world = replica();
