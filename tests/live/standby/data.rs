@@ -121,6 +121,34 @@ fn transactions_that_the_leader_skipped_are_fetched_and_verified() {
         // The writers only insert, so the order makes no difference.
         command(west, "verify").await.expect_code(0);
         bed.ready().await;
+
+        // The source shares a `server_id` with the leader for one update, too briefly for an agent to read it.
+        leader.execute(&["SET GLOBAL server_id = 777"]).await;
+        let source = head(&bed.sites.east).await;
+        source
+            .execute(&[
+                "CREATE TABLE app.counter (id INT PRIMARY KEY, n INT)",
+                "INSERT INTO app.counter VALUES (1, 0)",
+                "SET GLOBAL server_id = 777",
+                "UPDATE app.counter SET n = 1",
+                &format!("SET GLOBAL server_id = {source_id}"),
+                "UPDATE app.counter SET n = 2",
+            ])
+            .await;
+        is_not_ready(west, &["has skipped", "STOP REPLICA; START REPLICA"]).await;
+
+        // The reconnect applies the older update last.
+        leader.execute(&[&format!("SET GLOBAL server_id = {own_id}")]).await;
+        leader.execute(&["STOP REPLICA", "START REPLICA"]).await;
+        is_not_ready(west, &["may have left out transactions", "mysql-ha-agent verify"]).await;
+        command(west, "verify").await.expect_code(1);
+        is_not_ready(west, &["differs", "app.counter"]).await;
+
+        // The clone cannot know which side of a changed row is right.
+        command(west, "standby follow --clone --allow-data-loss")
+            .await
+            .expect_code(0);
+        bed.ready().await;
         command(west, "standby switchover").await.expect_code(0);
         bed.end().await;
     });

@@ -262,8 +262,16 @@ pub(super) fn ineligible(ctx: &Context<'_>) -> Option<Message> {
     }
 
     let unverified = trust::unverified_data(topology, ctx.me())?;
-    // `verify` would wait for skipped transactions, so the operator must hear of those first.
-    Some(skipped_transactions(ctx).unwrap_or(unverified))
+    let Some(skipped) = skipped_transactions(ctx) else {
+        return Some(unverified);
+    };
+
+    // `verify` would wait for skipped transactions, so the operator must hear of those first. The reconnect can leave
+    // stale rows, so it is advised only here, where the data is marked as unverified.
+    Some(skipped.with_hint(
+        "run STOP REPLICA; START REPLICA there to fetch what is missing, and then 'mysql-ha-agent verify'; if the gap \
+         remains, run 'mysql-ha-agent standby follow --clone'",
+    ))
 }
 
 /// Returns why a standby whose link has no problem could not take over without a long wait.
@@ -291,8 +299,8 @@ fn obstacle(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> Option<Mes
     if let Some(obstacle) = trust::unobserved_upstream(ctx, &link.upstreams) {
         return Some(obstacle);
     }
-    if let Some(obstacle) = skipped_transactions(ctx) {
-        return Some(obstacle);
+    if let Some(skipped) = skipped_transactions(ctx) {
+        return Some(skipped.with_hint("if this lasts, run 'mysql-ha-agent standby follow --clone'"));
     }
 
     let has_switchover_request = remote.pending(false).is_some();
@@ -346,11 +354,7 @@ fn skipped_transactions(ctx: &Context<'_>) -> Option<Message> {
     let source = upstream::source(ctx, ctx.standby()?)?;
 
     // A gap outlasts a failover at the source.
-    let mut writers = vec![&source.server_uuid];
-    if let Some(topology) = ctx.view.server.remote.cluster.topology.record() {
-        writers.extend(topology.members.values().map(|member| &member.server_uuid));
-    }
-    let gap = writers
+    let gap = trust::source_writers(ctx)
         .into_iter()
         .find_map(|uuid| problems::gap_in(facts, &source.executed.of_server(uuid), uuid))?;
 
@@ -359,8 +363,7 @@ fn skipped_transactions(ctx: &Context<'_>) -> Option<Message> {
         ctx.me(),
         plural(gap.count(), "transaction")
     );
-    let hint = "run STOP REPLICA; START REPLICA there to fetch what is missing, and then 'mysql-ha-agent verify'";
-    Some(Message::new(text).with_hint(hint))
+    Some(Message::new(text))
 }
 
 /// Reports that too few of the standby's replicas could acknowledge commits after a takeover, if that is so.

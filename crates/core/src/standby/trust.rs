@@ -8,11 +8,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::upstream;
+use super::{choice, upstream};
 use crate::context::Context;
 use crate::eligibility::{problems, upstream_replicas};
 use crate::model::action::MysqlKind;
-use crate::model::facts::IoThread;
+use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
@@ -79,10 +79,8 @@ pub(crate) fn track_upstreams(ctx: &Context<'_>, topology: &Topology) -> Option<
     }
     link.upstreams = upstreams;
 
-    // MySQL skips transactions with its own `server_id`. A reconnect fetches them later, out of order, and then the
-    // GTIDs show nothing.
-    let is_receiving = ctx.channel().is_some_and(|channel| channel.io == IoThread::Yes);
-    if is_receiving && ctx.view.server.remote.server_ids.contains(&facts.server_id) {
+    // A reconnect fetches skipped transactions later, out of order, and then the GTIDs show nothing.
+    if is_skipping(ctx, facts) || has_skipped(ctx, facts) {
         unverified_because = Some(Unverified::FaultyUpstream {
             member: ctx.me().to_owned(),
             defect: UpstreamDefect::MissingTransactions,
@@ -100,6 +98,57 @@ pub(crate) fn track_upstreams(ctx: &Context<'_>, topology: &Topology) -> Option<
         unverified::suspect(&mut next, cause, None);
     }
     (next != *topology).then_some(next)
+}
+
+/// Returns whether the local server replicates with a `server_id` of the source, whose transactions MySQL then skips.
+fn is_skipping(ctx: &Context<'_>, facts: &ServerFacts) -> bool {
+    let is_receiving = ctx.channel().is_some_and(|channel| channel.io == IoThread::Yes);
+    is_receiving && ctx.view.server.remote.server_ids.contains(&facts.server_id)
+}
+
+/// Returns whether the local server has read past a transaction of the server that it replicates from, and lacks it.
+///
+/// A gap alone is no proof. An upstream replica without `replica_preserve_commit_order` sends transactions out of
+/// order. The proof is a transaction that the upstream logged after it had executed the missing one.
+fn has_skipped(ctx: &Context<'_>, facts: &ServerFacts) -> bool {
+    if !upstream::is_connected(ctx) {
+        return false;
+    }
+    let Some(sent) = executed_upstream(ctx) else {
+        return false;
+    };
+
+    let has_passed_over = |local: &GtidSet| {
+        source_writers(ctx).into_iter().any(|uuid| {
+            let expected = sent.of_server(uuid);
+            let has_later_transaction = !expected.contains(&local.of_server(uuid));
+            has_later_transaction && !local.contains(&expected)
+        })
+    };
+    has_passed_over(&facts.received()) || (facts.commits_in_order && has_passed_over(&facts.executed))
+}
+
+/// Returns the executed set of the server that the standby leader replicates from, as it was last read.
+fn executed_upstream<'a>(ctx: &Context<'a>) -> Option<&'a GtidSet> {
+    let link = ctx.standby()?;
+    if link.remote.is_cluster() {
+        return Some(&choice::current(ctx)?.server.as_ref()?.executed);
+    }
+    Some(&upstream::source(ctx, link)?.executed)
+}
+
+/// Returns the `server_uuid`s of the servers that may have been the source's primary.
+pub(super) fn source_writers<'a>(ctx: &Context<'a>) -> BTreeSet<&'a str> {
+    let remote = &ctx.view.server.remote;
+
+    let mut writers = BTreeSet::new();
+    if let Some(head) = &remote.head {
+        writers.insert(head.server_uuid.as_str());
+    }
+    if let Some(topology) = remote.cluster.topology.record() {
+        writers.extend(topology.members.values().map(|member| member.server_uuid.as_str()));
+    }
+    writers
 }
 
 /// What is known about a listed upstream.

@@ -6,6 +6,7 @@ use fixtures::world::{NOW, World, address, gtids, names, replica, uuid};
 use mysql_ha_core::context::Context;
 use mysql_ha_core::model::action::{Action, MysqlAction, MysqlKind, Op, Record};
 use mysql_ha_core::model::facts::IoThread;
+use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::link::{Link, Remote};
 use mysql_ha_core::model::records::{
     AgentRecord, DivergenceRecord, Ineligibility, IneligibleKind, MemberState, Topology,
@@ -354,16 +355,54 @@ fn a_former_feeder_that_cannot_be_read_is_an_obstacle() {
     assert_eq!(obstacle(&mut world), "");
 }
 
+/// Returns the fixture's GTIDs, and those with the given `numbers` that db7 has written.
+fn with_writes_of_db7(numbers: &str) -> GtidSet {
+    gtids(9).union(&format!("{}:{numbers}", uuid("db7")).parse().unwrap())
+}
+
+/// db7 has written 20 transactions, and db8 has reported those with the given `numbers`.
+fn fed_with(numbers: &str) -> World {
+    let mut world = fed();
+    world.view.server.remote.head.as_mut().unwrap().executed = with_writes_of_db7("1-20");
+    db8(&mut world).server.as_mut().unwrap().executed = with_writes_of_db7(numbers);
+    world
+}
+
+#[test]
+fn the_data_stays_unverified_after_a_gap_has_been_filled() {
+    let mut world = fed_with("1-16");
+    world.facts().executed = with_writes_of_db7("1-5:9-18");
+    settle(&mut world);
+
+    world.facts().executed = with_writes_of_db7("1-20");
+    let why = obstacle(&mut world);
+    assert!(why.contains("db1 may have left out transactions"), "{why}");
+}
+
+#[test]
+fn an_upstream_replica_that_commits_out_of_order_causes_no_suspicion() {
+    // db8 is still applying three transactions.
+    let mut world = fed_with("1-5:9-16");
+    world.facts().executed = with_writes_of_db7("1-5:9-18");
+    settle(&mut world);
+
+    // db8 has committed them since, and they are on their way.
+    db8(&mut world).server.as_mut().unwrap().executed = with_writes_of_db7("1-18");
+    let why = obstacle(&mut world);
+    assert!(why.contains("if this lasts") && !why.contains("STOP REPLICA"), "{why}");
+
+    world.facts().executed = with_writes_of_db7("1-18");
+    assert_eq!(obstacle(&mut world), "");
+}
+
 #[test]
 fn a_gap_in_the_leaders_transactions_is_an_obstacle() {
-    let with_own = |numbers| gtids(9).union(&format!("{}:{numbers}", uuid("db7")).parse().unwrap());
-    let mut world = fed();
-    world.view.server.remote.head.as_mut().unwrap().executed = with_own("1-20");
+    let mut world = fed_with("1-16");
 
-    world.facts().executed = with_own("1-18");
+    world.facts().executed = with_writes_of_db7("1-18");
     assert_eq!(obstacle(&mut world), "");
 
-    world.facts().executed = with_own("1-5:9-18");
+    world.facts().executed = with_writes_of_db7("1-5:9-18");
     let why = obstacle(&mut world);
     assert!(why.contains("db1 has skipped 3 transactions"), "{why}");
 
