@@ -47,6 +47,9 @@ pub(crate) fn takes_part(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
 ///
 /// Its server may look eligible meanwhile. For example, an agent that starts without a primary finds errant
 /// transactions only in the election, and does not publish them.
+///
+/// Any other wait, such as a cooldown or a refusal by `hooks.pre_promote`, can end at any moment. It must not hand the
+/// role to a last resort, whose data may be worse.
 fn abstains(agent: &AgentRecord) -> bool {
     let rules = [
         Rule::Abstain,
@@ -97,7 +100,7 @@ pub(crate) fn yields_for_data(
 ) -> Option<Message> {
     let finding = verification::finding(topology, name)?;
 
-    let has_better_candidate = rivals(snapshot)
+    let has_better_candidate = possible_leaders(snapshot)
         .filter(|other| other.mode == Mode::Automatic || mode == Mode::Manual)
         .filter(|other| can_finish_election(topology, other, name))
         .filter(|other| verification::is_worse(topology, name, &other.name))
@@ -109,7 +112,7 @@ pub(crate) fn yields_for_data(
 }
 
 /// Returns the agents that a candidate might yield to: all except the last writer's and those that abstain.
-fn rivals(snapshot: &ClusterSnapshot) -> impl Iterator<Item = &AgentRecord> {
+fn possible_leaders(snapshot: &ClusterSnapshot) -> impl Iterator<Item = &AgentRecord> {
     let agents = snapshot.agents.values().map(|node| &node.record);
     agents.filter(|agent| snapshot.last_writer() != Some(&agent.name) && !abstains(agent))
 }
@@ -138,7 +141,7 @@ fn can_finish_election(topology: &Topology, candidate: &AgentRecord, yielding: &
 pub(crate) fn yields_for_series(snapshot: &ClusterSnapshot, topology: &Topology, name: &str) -> Option<Message> {
     let why = downgrade(snapshot, name)?;
 
-    let has_newer_candidate = rivals(snapshot)
+    let has_newer_candidate = possible_leaders(snapshot)
         .filter(|other| other.mode == Mode::Automatic && has_ready_server(other))
         .filter(|other| downgrade(snapshot, &other.name).is_none())
         .filter(|other| !verification::is_worse(topology, &other.name, name))
