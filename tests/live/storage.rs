@@ -105,9 +105,13 @@ fn a_nearly_full_disk_does_not_leave_the_role_to_a_diverged_replica() {
         let bed = TestBed::start(&sandbox, options).await;
         let cluster = &bed.cluster;
 
-        let (writable, read_only) = ("SET GLOBAL super_read_only=OFF", "SET GLOBAL super_read_only=ON");
         let db3 = cluster.host("db3");
-        db3.execute(&[writable, "CREATE DATABASE errant", read_only]).await;
+        db3.execute(&[
+            "SET GLOBAL super_read_only=OFF",
+            "CREATE DATABASE errant",
+            "SET GLOBAL super_read_only=ON",
+        ])
+        .await;
         let is_retired = |topology: &serde_json::Value| topology["durability"]["sync"] == json!(["db2"]);
         cluster.wait_for_topology("db3 is retired", LIMIT, is_retired).await;
 
