@@ -17,6 +17,9 @@ use crate::model::backlog::{Backlog, FAR};
 const MIN_TRANSACTIONS: u64 = 2 * FAR;
 const MIN_DURATION: Duration = Duration::from_secs(1);
 
+/// A backlog that takes this long is large whatever its size. On a slow disk, 500 transactions take minutes.
+const LONG_DURATION: Duration = Duration::from_secs(5);
+
 /// Why it is not safe to apply the remaining transactions with relaxed flushing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum RelaxError {
@@ -35,9 +38,7 @@ pub(super) fn relax(
     backlog: Backlog,
     counted: &[Lock<'_>],
 ) -> Result<Option<MysqlAction>, RelaxError> {
-    let is_large =
-        backlog.transactions >= MIN_TRANSACTIONS && backlog.duration().is_none_or(|duration| duration >= MIN_DURATION);
-    if !is_large || is_relaxed(ctx) {
+    if !is_large(backlog) || is_relaxed(ctx) {
         return Ok(None);
     }
 
@@ -63,6 +64,15 @@ pub(super) fn relax(
     Ok(Some(MysqlAction::RelaxFlushing {
         boot_id: ctx.view.config.boot_id.clone(),
     }))
+}
+
+/// Returns whether relaxed flushing could shorten the catch-up by more than it costs.
+fn is_large(backlog: Backlog) -> bool {
+    let has_many_transactions = backlog.transactions >= MIN_TRANSACTIONS;
+    match backlog.duration() {
+        Some(duration) => duration >= LONG_DURATION || (has_many_transactions && duration >= MIN_DURATION),
+        None => has_many_transactions,
+    }
 }
 
 /// Returns the action that restores flushing, if `outcome` leaves the MySQL executor idle.

@@ -181,6 +181,17 @@ fn flushing_is_relaxed_only_for_a_large_backlog_on_a_replaceable_leader() {
 }
 
 #[test]
+fn flushing_is_relaxed_for_a_small_backlog_on_a_slow_disk() {
+    let mut world = leading(600);
+    let executed = RECEIVED - 600;
+    assert_eq!(
+        read(&mut world, &[(executed - 3, RECEIVED), (executed, RECEIVED)]),
+        Some(3)
+    );
+    assert_eq!(names(&world.step()), ["RelaxFlushing"]);
+}
+
+#[test]
 fn flushing_is_restored_before_the_claim_and_before_writes() {
     let opening = promoted().with(|w| w.local_lease().writes_enabled = true);
     for (world, next) in [
