@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use case::{Case, Clients, Ending, Fault, Place, Policy};
 use injection::Injection;
 use mysql_async::Conn;
+use rustix::process::Signal;
 use serde_json::Value;
 use support::test_bed::{LIMIT, at_rest, lossless, steady_state_published};
 use support::{
@@ -299,7 +300,8 @@ async fn crash(sandbox: &Sandbox, case: Case, findings: &mut Vec<String>) {
     }
 
     let primary = last["primary"].as_str().expect("a cluster that is ready has a primary");
-    cluster.host(primary).kill(Kind::Mysqld);
+    // A process on a hung disk cannot be reaped before the fault ends.
+    cluster.host(primary).signal_if_running(Kind::Mysqld, Signal::KILL);
     let crashed = Instant::now();
     wait_for(
         "another server acknowledges a write, as status has promised",
@@ -321,6 +323,7 @@ async fn crash(sandbox: &Sandbox, case: Case, findings: &mut Vec<String>) {
     );
 
     injection.end();
+    cluster.host(primary).kill(Kind::Mysqld);
     probe.stop().await.assert_one_writer();
     check_servers(&cluster, &load.writer.stop().await, findings).await;
 }
