@@ -32,6 +32,9 @@ const POOLED_CONNECTIONS: usize = 2000;
 /// How much longer than without agents a gap may be, and how soon after the fault writes must resume.
 const MARGIN: Duration = Duration::from_secs(5);
 
+/// `status` warns of a failover that would take longer, or whose time it cannot estimate.
+const SLOW_FAILOVER: Duration = Duration::from_secs(10);
+
 /// `status` is read once a second, this often, at the end of the fault.
 const READINGS: u64 = 4;
 
@@ -279,6 +282,12 @@ async fn heal(sandbox: &Sandbox, case: Case, findings: &mut Vec<String>) {
     check_servers(&managed, &load.writer.stop().await, findings).await;
 }
 
+/// Returns whether a reading of `status` says that a failover would be slow.
+fn has_warned_of_backlog(reading: &Value) -> bool {
+    let estimate = reading["failover"]["estimated_ms"].as_u64();
+    estimate.is_none_or(|ms| Duration::from_millis(ms) > SLOW_FAILOVER)
+}
+
 /// Crashes the primary during the fault, if `status` says that a failover is ready.
 async fn crash(sandbox: &Sandbox, case: Case, findings: &mut Vec<String>) {
     let cluster = start_managed(sandbox, options(sandbox, case)).await;
@@ -303,26 +312,37 @@ async fn crash(sandbox: &Sandbox, case: Case, findings: &mut Vec<String>) {
     // A process on a hung disk cannot be reaped before the fault ends.
     cluster.host(primary).signal_if_running(Kind::Mysqld, Signal::KILL);
     let crashed = Instant::now();
-    wait_for(
-        "another server acknowledges a write, as status has promised",
-        LIMIT,
-        async || {
-            let written = load.writer.so_far();
-            let mut later = written.writes.values().filter(|write| write.sent > crashed);
-            later
-                .find(|write| matches!(write.outcome, Outcome::Acknowledged(_)))
-                .map(drop)
-                .ok_or("none has".to_owned())
-        },
-    )
-    .await;
-    println!(
-        "{case}: failed over in {:.1?}, problems before {}",
-        crashed.elapsed(),
-        last["problems"]
-    );
+    let has_failed_over = || {
+        let written = load.writer.so_far();
+        let mut later = written.writes.values().filter(|write| write.sent > crashed);
+        later.any(|write| matches!(write.outcome, Outcome::Acknowledged(_)))
+    };
 
-    injection.end();
+    let expect_failover = async || {
+        let what = "another server acknowledges a write, as status has promised";
+        wait_for(what, LIMIT, async || {
+            has_failed_over().then_some(()).ok_or("none has".to_owned())
+        })
+        .await;
+        println!(
+            "{case}: failed over in {:.1?}, problems before {}",
+            crashed.elapsed(),
+            last["problems"]
+        );
+    };
+
+    // A slow disk needs minutes for a backlog. If `status` has said so, the failover may outlast the fault.
+    if case.fault == Fault::SlowDisk && has_warned_of_backlog(last) {
+        while !has_failed_over() && crashed.elapsed() < LIMIT {
+            sleep(Duration::from_millis(100)).await;
+        }
+        injection.end();
+        expect_failover().await;
+    } else {
+        expect_failover().await;
+        injection.end();
+    }
+
     cluster.host(primary).kill(Kind::Mysqld);
     probe.stop().await.assert_one_writer();
     check_servers(&cluster, &load.writer.stop().await, findings).await;
