@@ -13,12 +13,8 @@ use super::quorum::Lock;
 use crate::model::action::{Action, MysqlAction};
 use crate::model::backlog::{Backlog, FAR};
 
-/// A shorter backlog would gain little more than the final flush costs.
-const MIN_TRANSACTIONS: u64 = 2 * FAR;
+/// A shorter catch-up would gain little more than the final flush costs.
 const MIN_DURATION: Duration = Duration::from_secs(1);
-
-/// A backlog that takes this long is large whatever its size. On a slow disk, 500 transactions take minutes.
-const LONG_DURATION: Duration = Duration::from_secs(5);
 
 /// Why it is not safe to apply the remaining transactions with relaxed flushing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -68,10 +64,9 @@ pub(super) fn relax(
 
 /// Returns whether relaxed flushing could shorten the catch-up by more than it costs.
 fn is_large(backlog: Backlog) -> bool {
-    let has_many_transactions = backlog.transactions >= MIN_TRANSACTIONS;
     match backlog.duration() {
-        Some(duration) => duration >= LONG_DURATION || (has_many_transactions && duration >= MIN_DURATION),
-        None => has_many_transactions,
+        Some(duration) => duration >= MIN_DURATION,
+        None => backlog.transactions >= FAR,
     }
 }
 

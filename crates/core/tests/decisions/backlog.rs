@@ -158,7 +158,7 @@ fn flushing_is_relaxed_only_for_a_large_backlog_on_a_replaceable_leader() {
     };
     let fast = |w: &mut World| assert!(read(w, &[(20_000, RECEIVED), (28_000, RECEIVED)]).is_some());
     for (name, mut world) in [
-        ("small", leading(999)),
+        ("small", leading(499)),
         ("nearly done", leading(2_000).with(fast)),
         ("already relaxed", leading(20_000).with(relax)),
         (
@@ -182,12 +182,21 @@ fn flushing_is_relaxed_only_for_a_large_backlog_on_a_replaceable_leader() {
 
 #[test]
 fn flushing_is_relaxed_for_a_small_backlog_on_a_slow_disk() {
-    let mut world = leading(600);
-    let executed = RECEIVED - 600;
+    let mut world = leading(60);
+    publish(&mut world, "db3", 60, Some(3));
+    let executed = RECEIVED - 60;
     assert_eq!(
         read(&mut world, &[(executed - 3, RECEIVED), (executed, RECEIVED)]),
         Some(3)
     );
+    assert_eq!(names(&world.step()), ["RelaxFlushing"]);
+}
+
+#[test]
+fn flushing_is_relaxed_on_a_disk_too_slow_to_show_a_rate() {
+    let mut world = leading(600);
+    let executed = RECEIVED - 600;
+    assert_eq!(read(&mut world, &[(executed, RECEIVED), (executed, RECEIVED)]), Some(0));
     assert_eq!(names(&world.step()), ["RelaxFlushing"]);
 }
 
