@@ -32,9 +32,6 @@ const POOLED_CONNECTIONS: usize = 2000;
 /// How much longer than without agents a gap may be, and how soon after the fault writes must resume.
 const MARGIN: Duration = Duration::from_secs(5);
 
-/// `status` warns of a failover that would take longer, or whose time it cannot estimate.
-const SLOW_FAILOVER: Duration = Duration::from_secs(10);
-
 /// `status` is read once a second, this often, at the end of the fault.
 const READINGS: u64 = 4;
 
@@ -284,8 +281,7 @@ async fn heal(sandbox: &Sandbox, case: Case, findings: &mut Vec<String>) {
 
 /// Returns whether a reading of `status` says that a failover would be slow.
 fn has_warned_of_backlog(reading: &Value) -> bool {
-    let estimate = reading["failover"]["estimated_ms"].as_u64();
-    estimate.is_none_or(|ms| Duration::from_millis(ms) > SLOW_FAILOVER)
+    items(reading, "warnings").any(|warning| warning.to_string().contains("to apply their backlog"))
 }
 
 /// Crashes the primary during the fault, if `status` says that a failover is ready.
