@@ -13,7 +13,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [core, release, live-1, live-2, standby, clients, searches, versions, packages, kubernetes]
+        part: [core, release, live-1, live-2, standby, restores, clients, searches, versions, packages, kubernetes]
     runs-on: ubuntu-latest
     # A part's budget is 40 minutes. The rest is for building and installing with an empty cache.
     timeout-minutes: 75
