@@ -148,6 +148,7 @@ pub(crate) async fn external_source(connection: &mut LazyConnection, now: Moment
         server_uuid: state.uuid,
         writable: !stayed_read_only,
         executed: gtids.executed.union(&gtids.committing),
+        committing: gtids.committing,
         lag: None,
     };
 

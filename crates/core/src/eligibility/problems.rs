@@ -315,7 +315,7 @@ fn find_gap(ctx: &Context<'_>) -> Option<GtidSet> {
 }
 
 /// Returns the transactions that the local server has skipped in `published`, a set that the writer has executed.
-pub(crate) fn gap_in(facts: &ServerFacts, published: &GtidSet, writer_uuid: &str) -> Option<GtidSet> {
+fn gap_in(facts: &ServerFacts, published: &GtidSet, writer_uuid: &str) -> Option<GtidSet> {
     let mut local_sets = vec![facts.received()];
     // The retrieved set still lists transactions that the applier has passed, and whose GTIDs were lost since.
     if facts.commits_in_order {

@@ -44,6 +44,8 @@ pub struct RemoteServer {
     pub writable: bool,
     /// The transactions that it has executed or is committing.
     pub executed: GtidSet,
+    /// The part of `executed` that may not be in its binary log yet.
+    pub committing: GtidSet,
     /// `@@gtid_purged`. Empty if unknown.
     pub purged: GtidSet,
     /// Its replication lag, if known.
@@ -67,6 +69,7 @@ impl RemoteServer {
             server_uuid: server.server_uuid.clone(),
             writable: server.writable,
             executed: server.executed.clone(),
+            committing: GtidSet::new(),
             purged,
             lag: server.lag_ms.map(Duration::from_millis),
         })

@@ -8,6 +8,7 @@ pub(crate) mod ahead;
 mod choice;
 pub mod follow;
 pub mod forced;
+mod gaps;
 pub(crate) mod gtid_reset;
 pub(crate) mod lag;
 pub mod report;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::choice::{self, Choice};
-use super::{trust, upstream, versions};
+use super::{gaps, trust, upstream, versions};
 use crate::context::Context;
 use crate::durability::members::acknowledging_members;
-use crate::eligibility::{problems, rehearsals};
+use crate::eligibility::rehearsals;
 use crate::message::{describe_errant, plural};
 use crate::model::action::MysqlKind;
 use crate::model::facts::{Channel, IoThread, ServerFacts};
@@ -262,16 +262,12 @@ pub(super) fn ineligible(ctx: &Context<'_>) -> Option<Message> {
     }
 
     let unverified = trust::unverified_data(topology, ctx.me())?;
-    let Some(skipped) = skipped_transactions(ctx) else {
-        return Some(unverified);
-    };
 
-    // `verify` would wait for skipped transactions, so the operator must hear of those first. The reconnect can leave
-    // stale rows, so it is advised only here, where the data is marked as unverified.
-    Some(skipped.with_hint(
-        "run STOP REPLICA; START REPLICA there to fetch what is missing, and then 'mysql-ha-agent verify'; if the gap \
-         remains, run 'mysql-ha-agent standby follow --clone'",
-    ))
+    // `verify` would wait for skipped transactions, so the operator must hear of those first.
+    match gaps::find(ctx) {
+        Some(gap) => Some(gap.describe(ctx.me())),
+        None => Some(unverified),
+    }
 }
 
 /// Returns why a standby whose link has no problem could not take over without a long wait.
@@ -299,9 +295,6 @@ fn obstacle(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> Option<Mes
     if let Some(obstacle) = trust::unobserved_upstream(ctx, &link.upstreams) {
         return Some(obstacle);
     }
-    if let Some(skipped) = skipped_transactions(ctx) {
-        return Some(skipped.with_hint("if this lasts, run 'mysql-ha-agent standby follow --clone'"));
-    }
 
     let has_switchover_request = remote.pending(false).is_some();
     let may_be_handing_over = !link.remote.is_cluster() || has_switchover_request || remote.offer(link).is_some();
@@ -318,6 +311,11 @@ fn obstacle(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> Option<Mes
         if lag > MAX_LAG {
             return Some(describe_lag(ctx, facts, lag));
         }
+    }
+
+    // The lag does not show a gap.
+    if let Some(gap) = gaps::find(ctx) {
+        return Some(gap.describe(ctx.me()));
     }
 
     if link.remote.is_cluster() && !source.executed.contains(before_link) {
@@ -342,28 +340,6 @@ fn obstacle_on_source(remote: &RemoteView, link: &Link, local: &ServerFacts) -> 
     }
 
     rehearsals::local_obstacle(agent).map(|obstacle| obstacle.why)
-}
-
-/// Describes the source's transactions that the standby leader lacks although it has later ones, if any. The lag does
-/// not show them.
-fn skipped_transactions(ctx: &Context<'_>) -> Option<Message> {
-    if !upstream::is_connected(ctx) {
-        return None;
-    }
-    let facts = ctx.facts()?;
-    let source = upstream::source(ctx, ctx.standby()?)?;
-
-    // A gap outlasts a failover at the source.
-    let gap = trust::source_writers(ctx)
-        .into_iter()
-        .find_map(|uuid| problems::gap_in(facts, &source.executed.of_server(uuid), uuid))?;
-
-    let text = format!(
-        "data is missing: {} has skipped {}",
-        ctx.me(),
-        plural(gap.count(), "transaction")
-    );
-    Some(Message::new(text))
 }
 
 /// Reports that too few of the standby's replicas could acknowledge commits after a takeover, if that is so.

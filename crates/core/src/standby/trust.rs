@@ -6,19 +6,17 @@
 //! `link.upstreams` lists each upstream until such a report has cleared it.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use super::{choice, upstream};
+use super::gaps::{self, Gap};
+use super::upstream;
 use crate::context::Context;
 use crate::eligibility::{problems, upstream_replicas};
-use crate::model::action::MysqlKind;
 use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, IneligibleKind, MemberState, Topology};
 use crate::model::snapshot::Versioned;
-use crate::model::time::Moment;
 use crate::model::unverified::{Unverified, UpstreamDefect};
 use crate::verification::{self, unverified};
 
@@ -80,7 +78,8 @@ pub(crate) fn track_upstreams(ctx: &Context<'_>, topology: &Topology) -> Option<
     link.upstreams = upstreams;
 
     // A reconnect fetches skipped transactions later, out of order, and then the GTIDs show nothing.
-    if is_skipping(ctx, facts) || has_skipped(ctx, facts) {
+    let has_skipped = matches!(gaps::find(ctx), Some(Gap::Skipped(_)));
+    if has_skipped || is_skipping(ctx, facts) {
         unverified_because = Some(Unverified::FaultyUpstream {
             member: ctx.me().to_owned(),
             defect: UpstreamDefect::MissingTransactions,
@@ -104,51 +103,6 @@ pub(crate) fn track_upstreams(ctx: &Context<'_>, topology: &Topology) -> Option<
 fn is_skipping(ctx: &Context<'_>, facts: &ServerFacts) -> bool {
     let is_receiving = ctx.channel().is_some_and(|channel| channel.io == IoThread::Yes);
     is_receiving && ctx.view.server.remote.server_ids.contains(&facts.server_id)
-}
-
-/// Returns whether the local server has read past a transaction of the server that it replicates from, and lacks it.
-///
-/// A gap alone is no proof. An upstream replica without `replica_preserve_commit_order` sends transactions out of
-/// order. The proof is a transaction that the upstream logged after it had executed the missing one.
-fn has_skipped(ctx: &Context<'_>, facts: &ServerFacts) -> bool {
-    if !upstream::is_connected(ctx) {
-        return false;
-    }
-    let Some(sent) = executed_upstream(ctx) else {
-        return false;
-    };
-
-    let has_passed_over = |local: &GtidSet| {
-        source_writers(ctx).into_iter().any(|uuid| {
-            let expected = sent.of_server(uuid);
-            let has_later_transaction = !expected.contains(&local.of_server(uuid));
-            has_later_transaction && !local.contains(&expected)
-        })
-    };
-    has_passed_over(&facts.received()) || (facts.commits_in_order && has_passed_over(&facts.executed))
-}
-
-/// Returns the executed set of the server that the standby leader replicates from, as it was last read.
-fn executed_upstream<'a>(ctx: &Context<'a>) -> Option<&'a GtidSet> {
-    let link = ctx.standby()?;
-    if link.remote.is_cluster() {
-        return Some(&choice::current(ctx)?.server.as_ref()?.executed);
-    }
-    Some(&upstream::source(ctx, link)?.executed)
-}
-
-/// Returns the `server_uuid`s of the servers that may have been the source's primary.
-pub(super) fn source_writers<'a>(ctx: &Context<'a>) -> BTreeSet<&'a str> {
-    let remote = &ctx.view.server.remote;
-
-    let mut writers = BTreeSet::new();
-    if let Some(head) = &remote.head {
-        writers.insert(head.server_uuid.as_str());
-    }
-    if let Some(topology) = remote.cluster.topology.record() {
-        writers.extend(topology.members.values().map(|member| member.server_uuid.as_str()));
-    }
-    writers
 }
 
 /// What is known about a listed upstream.
@@ -183,8 +137,8 @@ fn assess(ctx: &Context<'_>, topology: &Topology, uuid: &str) -> Assessment {
     }
 
     // Only a reading from after the change of source covers everything that a former upstream has passed on.
-    match source_unchanged_since(ctx) {
-        Some(since) if has_read_since(report.agent, since) => Assessment::Clean,
+    match upstream::source_unchanged_since(ctx) {
+        Some(since) if upstream::has_read_since(report.agent, since) => Assessment::Clean,
         _ => Assessment::AwaitingReport,
     }
 }
@@ -223,35 +177,6 @@ fn exists_on_either_side(ctx: &Context<'_>, own: &Topology, uuid: &str) -> bool 
     has_member(own) || remote.cluster.topology.record().is_some_and(has_member) || is_source_server
 }
 
-/// Returns a time since which the standby has had its present upstreams. `None` while this agent is changing its
-/// source, or if it is not the standby leader.
-fn source_unchanged_since(ctx: &Context<'_>) -> Option<Moment> {
-    if ctx.actions().running == Some(MysqlKind::FollowSource) {
-        return None;
-    }
-
-    // An earlier standby leader, or an earlier process of this agent, may have changed the source just before it ended.
-    let leading_since = ctx.own_master()?.first_seen;
-    match ctx.attempts(MysqlKind::FollowSource).returned_at() {
-        Some(changed_at) => Some(changed_at.max(leading_since)),
-        None => Some(leading_since),
-    }
-}
-
-/// Returns whether the agent's record shows its server as it was after `moment`. A new record can have an old reading.
-pub(super) fn has_read_since(agent: &Versioned<AgentRecord>, moment: Moment) -> bool {
-    let Some(server) = &agent.record.server else {
-        return false;
-    };
-    // A 0.3.0 agent does not say how old its reading is.
-    let Some(reading_age) = server.reading_age_ms.map(Duration::from_millis) else {
-        return false;
-    };
-
-    // A record is up to one heartbeat interval older than it looks.
-    agent.first_seen > moment + reading_age + agent.record.intervals.heartbeat()
-}
-
 /// Returns whether the source cluster has recorded that its primary may have writes outside the binary log.
 fn source_may_have_unlogged_writes(ctx: &Context<'_>) -> bool {
     let Some(source) = ctx.view.server.remote.cluster.topology.record() else {
@@ -275,8 +200,8 @@ pub(crate) fn unproven_upstream(ctx: &Context<'_>, final_set: &GtidSet) -> Optio
         })
 }
 
-/// Describes an upstream that runs but cannot be read, if there is one. [`unproven_upstream`] would wait in vain for its
-/// report, with writes disabled.
+/// Describes an upstream that runs but cannot be read, if there is one. [`unproven_upstream`] would wait in vain for
+/// its report, with writes disabled.
 pub(super) fn unobserved_upstream(ctx: &Context<'_>, upstreams: &BTreeSet<String>) -> Option<Message> {
     for report in upstreams.iter().filter_map(|uuid| find_report(ctx, uuid)) {
         let agent = &report.agent.record;

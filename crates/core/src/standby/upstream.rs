@@ -13,9 +13,9 @@ use crate::model::gtid::GtidSet;
 use crate::model::link::Link;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
-use crate::model::records::Role;
+use crate::model::records::{AgentRecord, Role};
 use crate::model::remote::RemoteServer;
-use crate::model::snapshot::ClusterSnapshot;
+use crate::model::snapshot::{ClusterSnapshot, Versioned};
 use crate::model::time::Moment;
 use crate::retry;
 
@@ -48,12 +48,45 @@ pub fn shared_server_id(own: &ClusterSnapshot, server_ids: &BTreeSet<u32>) -> Op
     None
 }
 
-/// Returns whether the local server replicates from the other side.
-pub(super) fn is_connected(ctx: &Context<'_>) -> bool {
+/// Returns whether the local server's IO thread is connected to the other side.
+pub(super) fn is_receiving(ctx: &Context<'_>) -> bool {
     let Some(channel) = ctx.channel() else { return false };
 
-    let source_is_remote = ctx.view.server.remote.addresses.contains(&channel.source);
-    channel.io == IoThread::Yes && channel.sql_running && source_is_remote
+    channel.io == IoThread::Yes && ctx.view.server.remote.addresses.contains(&channel.source)
+}
+
+/// Returns whether the local server receives and applies transactions from the other side.
+pub(super) fn is_connected(ctx: &Context<'_>) -> bool {
+    is_receiving(ctx) && ctx.channel().is_some_and(|channel| channel.sql_running)
+}
+
+/// Returns a time since which the standby has had its present upstreams. `None` while this agent is changing its
+/// source, or if it is not the standby leader.
+pub(super) fn source_unchanged_since(ctx: &Context<'_>) -> Option<Moment> {
+    if ctx.actions().running == Some(MysqlKind::FollowSource) {
+        return None;
+    }
+
+    // An earlier standby leader, or an earlier process of this agent, may have changed the source just before it ended.
+    let leading_since = ctx.own_master()?.first_seen;
+    match ctx.attempts(MysqlKind::FollowSource).returned_at() {
+        Some(changed_at) => Some(changed_at.max(leading_since)),
+        None => Some(leading_since),
+    }
+}
+
+/// Returns whether the agent's record shows its server as it was after `moment`. A new record can have an old reading.
+pub(super) fn has_read_since(agent: &Versioned<AgentRecord>, moment: Moment) -> bool {
+    let Some(server) = &agent.record.server else {
+        return false;
+    };
+    // A 0.3.0 agent does not say how old its reading is.
+    let Some(reading_age) = server.reading_age_ms.map(Duration::from_millis) else {
+        return false;
+    };
+
+    // A record is up to one heartbeat interval older than it looks.
+    agent.first_seen > moment + reading_age + agent.record.intervals.heartbeat()
 }
 
 /// Keeps the standby leader replicating from the source. The action that connects it also compares the two, so it is

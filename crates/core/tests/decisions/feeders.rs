@@ -389,10 +389,114 @@ fn an_upstream_replica_that_commits_out_of_order_causes_no_suspicion() {
     // db8 has committed them since, and they are on their way.
     db8(&mut world).server.as_mut().unwrap().executed = with_writes_of_db7("1-18");
     let why = obstacle(&mut world);
-    assert!(why.contains("if this lasts") && !why.contains("STOP REPLICA"), "{why}");
+    assert!(why.contains("db1 lacks 3 transactions"), "{why}");
+    assert!(!why.contains("skipped") && !why.contains("clone"), "{why}");
 
     world.facts().executed = with_writes_of_db7("1-18");
     assert_eq!(obstacle(&mut world), "");
+}
+
+#[test]
+fn data_that_is_unverified_for_another_reason_is_no_proof_of_a_skip() {
+    let mut world = fed_with("1-18");
+    world.facts().executed = with_writes_of_db7("1-5:9-18");
+    verify(world.topology(), &["db3"], "app.t", true);
+
+    let why = obstacle(&mut world);
+    assert!(!why.contains("skipped") && !why.contains("clone"), "{why}");
+}
+
+#[test]
+fn a_gap_that_a_former_upstream_has_left_is_no_skip() {
+    let mut world = fed_with("1-16");
+    world.facts().executed = with_writes_of_db7("1-5:9-18");
+    world.succeeded(MysqlKind::FollowSource, NOW);
+    settle(&mut world);
+
+    assert!(!is_marked(&mut world));
+}
+
+#[test]
+fn a_skipped_transaction_of_a_removed_member_is_found() {
+    let removed = |numbers: &str| format!("{}:{numbers}", uuid("db5")).parse::<GtidSet>().unwrap();
+    let mut world = fed_with("1-16");
+    db8(&mut world).server.as_mut().unwrap().executed = with_writes_of_db7("1-16").union(&removed("1-4"));
+    world.facts().executed = with_writes_of_db7("1-18").union(&removed("1-2"));
+
+    let why = obstacle(&mut world);
+    assert!(why.contains("db1 has skipped 2 transactions"), "{why}");
+    assert!(!why.contains("clone"), "{why}");
+}
+
+#[test]
+fn a_skip_that_stops_the_applier_makes_the_data_unverified() {
+    let mut world = fed_with("1-16");
+    world.facts().executed = with_writes_of_db7("1-5");
+    world.channel().retrieved = with_writes_of_db7("1-5:9-18");
+    world.channel().sql_running = false;
+    world.channel().sql_errno = 1032;
+    world.channel().sql_error = "error 1032".into();
+    settle(&mut world);
+
+    assert!(is_marked(&mut world));
+}
+
+#[test]
+fn a_lagging_leader_with_transactions_that_its_upstream_lacks_has_skipped_nothing() {
+    // db9 was the upstream replica before, and passed on a transaction of its own.
+    let mut world = fed_with("1-16");
+    let no_op: GtidSet = format!("{}:1", uuid("db9")).parse().unwrap();
+    world.facts().executed = with_writes_of_db7("1-10").union(&no_op);
+    settle(&mut world);
+
+    assert!(!is_marked(&mut world));
+}
+
+/// Returns whether the standby's data is marked as unverified.
+fn is_marked(world: &mut World) -> bool {
+    world.topology().link.as_ref().unwrap().unverified.is_some()
+}
+
+/// db1 replicates from the external source `name`, which has the writes of db7 with the given `numbers`.
+fn fed_by_external(name: &str, numbers: &str) -> World {
+    let mut world = fed();
+    let link = world.topology().link.as_mut().unwrap();
+    link.remote = Remote::Server { address: address(name) };
+    link.upstreams.clear();
+    connect(&mut world, name);
+
+    let remote = &mut world.view.server.remote;
+    (remote.cluster, remote.agent, remote.link) = Default::default();
+    let head = remote.head.as_mut().unwrap();
+    head.address = address(name);
+    head.server_uuid = uuid(name);
+    head.executed = with_writes_of_db7(numbers);
+    world
+}
+
+#[test]
+fn a_skip_behind_an_external_source_is_found() {
+    for (case, source, on_source, is_skip) in [
+        ("an idle primary", "db7", "1-18", true),
+        ("a replica that has logged more since", "db8", "1-16", true),
+        ("a replica that may commit out of order", "db8", "1-18", false),
+    ] {
+        let mut world = fed_by_external(source, on_source);
+        world.facts().executed = with_writes_of_db7("1-5:9-18");
+        settle(&mut world);
+
+        assert_eq!(is_marked(&mut world), is_skip, "{case}");
+    }
+}
+
+#[test]
+fn transactions_that_an_external_source_is_still_applying_are_not_skipped() {
+    let mut world = fed_by_external("db8", "1-16");
+    world.view.server.remote.head.as_mut().unwrap().committing = format!("{}:6-8", uuid("db7")).parse().unwrap();
+    world.facts().executed = with_writes_of_db7("1-5:9-18");
+    settle(&mut world);
+
+    assert!(!is_marked(&mut world));
 }
 
 #[test]
