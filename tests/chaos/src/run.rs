@@ -84,7 +84,7 @@ struct SteadyState {
 
 /// Runs rounds until time is up and returns the statistics. Panics on a violation, which keeps the hosts' files.
 pub(crate) async fn run(stage: &Sandbox, order: Order, story: &EventLog) -> Counters {
-    let options = ClusterOptions {
+    let mut options = ClusterOptions {
         name: "chaos".into(),
         hosts: order.hosts,
         small_disks: Some(DISK),
@@ -92,6 +92,10 @@ pub(crate) async fn run(stage: &Sandbox, order: Order, story: &EventLog) -> Coun
         mysqld: MYSQLD.map(String::from).into(),
         ..lossless().default_timing()
     };
+    if order.no_faults {
+        // Stands in for ZooKeeper's own disk. On the shared one, a large transaction delays its syncs by a second.
+        options.zookeeper.push("forceSync=no".into());
+    }
     // With five hosts the loss of one replica and the primary must leave a quorum: |S| - k + 1 = 3 of 4.
     let options = options.set("*", "failover.sync_replicas", if order.hosts > 3 { 2 } else { 1 });
     let options = options.set("*", "failover.fast_takeover", order.fast_takeover);
