@@ -153,6 +153,11 @@ impl World {
         self.servers.iter().any(|server| server.accepts())
     }
 
+    /// Like [`Self::has_writer`], without a server that its own host cannot have fenced yet.
+    fn has_watched_writer(&self) -> bool {
+        (0..self.plan.hosts).any(|i| self.servers[i].accepts() && self.is_watched(i))
+    }
+
     /// Returns what the agents of this site know and have yet to act on.
     fn pending_reaction(&self) -> Option<&'static str> {
         (0..self.plan.hosts)
@@ -460,7 +465,7 @@ impl Sites {
                 self.forced_beside_source = (self.loss_allowed && self.source_may_run).then_some(index);
             }
         }
-        let writers = self.sites.iter().filter(|site| site.has_writer()).count();
+        let writers = self.sites.iter().filter(|site| site.has_watched_writer()).count();
         // The first site learns from its own ZooKeeper that it is a standby.
         let is_linked = self.takeovers > 0;
         assert!(
@@ -569,6 +574,26 @@ fn a_new_standby_leader_stops_acknowledging_before_it_leaves_the_sync_set() {
         it.until("the target leads", |it| it.sites[1].primary() == Some(target));
         assert!(!it.sites[1].servers[target].replica_enabled);
         assert_eq!(it.sites[1].source(target), None);
+    });
+}
+
+#[test]
+fn an_old_primary_that_resumes_after_a_site_switchover_is_fenced() {
+    Sites::script(|it| {
+        let east = &mut it.sites[0];
+        east.freeze_agent(0, u64::MAX);
+        east.guards[0].frozen = true;
+        east.servers[0].frozen = true;
+        it.until("east has failed over", |it| it.sites[0].has_writer());
+
+        it.run_for(2_000);
+        it.sites[0].ask_to_move(false);
+        it.until("west is writable", |it| it.sites[1].has_writer());
+
+        // Only mysqld resumes, so nothing on its host fences it.
+        it.sites[0].servers[0].frozen = false;
+        assert!(it.sites[0].has_writer());
+        assert!(it.until("east is read-only", |it| !it.sites[0].has_writer()) < 2_000);
     });
 }
 

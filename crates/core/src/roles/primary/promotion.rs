@@ -116,6 +116,8 @@ impl Promotion {
         let fenced = require!(Rule::AwaitOldLease, self.old_lease.wait_for_end(ctx, local, term));
         if ctx.standby().is_some() {
             self.heartbeat = None;
+            // The previous standby leader was not writable.
+            local.unfenced = None;
             return lead_standby(ctx, local, &fenced).by(Rule::Publish);
         }
 

@@ -1,6 +1,6 @@
 //! The role of the standby leader: a primary that replicates from the source instead of accepting writes.
 
-use super::{steady, step_down};
+use super::{old_primary, steady, step_down};
 use crate::context::{Context, Term};
 use crate::decision::{Outcome, Ruling, try_rule};
 use crate::durability::state::SyncState;
@@ -32,9 +32,8 @@ pub(super) fn step(
         return lead;
     }
 
-    // A fence has ended any commit that was in flight here, and a standby has no old primary to fence.
+    // A fence has ended any commit that was in flight here.
     local.writable_incarnation = None;
-    local.unfenced = None;
 
     let mut plan = Plan::new(ctx, lead);
     plan.add(Rule::WithdrawWinningVote, steady::withdraw_vote(ctx));
@@ -44,6 +43,9 @@ pub(super) fn step(
     plan.add(Rule::RecordAccounts, eviction::record_accounts(ctx));
     steady::maintain_records(ctx, local, term, Some(sync), &mut plan);
     maintain_server(ctx, local, link, &mut plan);
+
+    // A site switchover can follow a failover whose old primary is still suspended.
+    old_primary::retry_fence(ctx, local, &mut plan);
 
     // In the steady state, a rule that acts replaces the status. A retry must not hide the problem that way.
     if is_steady && report::problem(ctx, link).is_none() {
