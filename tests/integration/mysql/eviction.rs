@@ -14,7 +14,9 @@ use super::control::{act, executed, pair, status};
 use super::fence::hanging;
 use super::interleavings::{ACKNOWLEDGES, WAITS, acknowledging_pair};
 
-const CONNECTED: &str = "EXISTS (SELECT 1 FROM performance_schema.processlist WHERE USER LIKE 'repl%')";
+/// An evicted replica tries to log in once a second. Until the server refuses it, that attempt is listed as `Connect`.
+const CONNECTED: &str =
+    "EXISTS (SELECT 1 FROM performance_schema.processlist WHERE USER LIKE 'repl%' AND COMMAND <> 'Connect')";
 const LOCKED: &str = "(SELECT account_locked FROM mysql.user WHERE User = 'repl' AND Host = '%') = 'Y'";
 
 fn users(users: &[&str]) -> BTreeSet<String> {
