@@ -18,21 +18,25 @@ pub(super) enum Gap {
 }
 
 impl Gap {
-    /// Describes the gap. A reconnect applies skipped transactions out of order, so `verify` must follow it.
+    /// Describes the gap. A reconnect can leave stale rows and hide the gap. It is advised only for a proven skip,
+    /// which also marks the data as unverified.
     pub(super) fn describe(&self, leader: &str) -> Message {
-        let reconnect = format!("run STOP REPLICA; START REPLICA on {leader}, and then 'mysql-ha-agent verify'");
-
         match self {
             Self::Skipped(transactions) => {
                 let count = plural(transactions.count(), "transaction");
+                let reconnect =
+                    format!("run STOP REPLICA; START REPLICA on {leader}, and then 'mysql-ha-agent verify'");
                 Message::new(format!("data is missing: {leader} has skipped {count}"))
                     .with_hint(reconnect)
-                    .with_hint("if the gap remains, give it a server_id that the source has never used, and repeat")
+                    .with_hint(format!(
+                        "if the gap remains, give {leader} a server_id that the source has never used, and repeat"
+                    ))
             }
             Self::Overtaken(transactions) => {
                 let count = plural(transactions.count(), "transaction");
-                Message::new(format!("{leader} lacks {count}, although it has later ones"))
-                    .with_hint(format!("if the same number stays missing, {reconnect}"))
+                Message::new(format!("{leader} lacks {count}, although it has later ones")).with_hint(
+                    "wait for them; if replication is restarted before they arrive, run 'mysql-ha-agent verify'",
+                )
             }
         }
     }

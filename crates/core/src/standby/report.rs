@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::choice::{self, Choice};
-use super::{gaps, trust, upstream, versions};
+use super::gaps::{self, Gap};
+use super::{trust, upstream, versions};
 use crate::context::Context;
 use crate::durability::members::acknowledging_members;
 use crate::eligibility::rehearsals;
@@ -265,8 +266,8 @@ pub(super) fn ineligible(ctx: &Context<'_>) -> Option<Message> {
 
     // `verify` would wait for skipped transactions, so the operator must hear of those first.
     match gaps::find(ctx) {
-        Some(gap) => Some(gap.describe(ctx.me())),
-        None => Some(unverified),
+        Some(gap @ Gap::Skipped(_)) => Some(gap.describe(ctx.me())),
+        Some(Gap::Overtaken(_)) | None => Some(unverified),
     }
 }
 

@@ -390,6 +390,7 @@ fn an_upstream_replica_that_commits_out_of_order_causes_no_suspicion() {
     db8(&mut world).server.as_mut().unwrap().executed = with_writes_of_db7("1-18");
     let why = obstacle(&mut world);
     assert!(why.contains("db1 lacks 3 transactions"), "{why}");
+    assert!(!why.contains("STOP REPLICA"), "{why}");
     assert!(!why.contains("skipped") && !why.contains("clone"), "{why}");
 
     world.facts().executed = with_writes_of_db7("1-18");
@@ -403,7 +404,10 @@ fn data_that_is_unverified_for_another_reason_is_no_proof_of_a_skip() {
     verify(world.topology(), &["db3"], "app.t", true);
 
     let why = obstacle(&mut world);
-    assert!(!why.contains("skipped") && !why.contains("clone"), "{why}");
+    assert!(why.contains("app.t") && !why.contains("STOP REPLICA"), "{why}");
+
+    world.facts().executed = with_writes_of_db7("1-18");
+    assert_eq!(obstacle(&mut world), why, "the gap adds nothing to the message");
 }
 
 #[test]
