@@ -144,6 +144,37 @@ fn a_reset_replica_waits_for_the_operator() {
     });
 }
 
+/// MySQL assigns the smallest unused number, so a lagging replica then has a higher number than those that it lacks.
+#[test]
+#[ignore = "needs servers"]
+fn lag_is_no_skip_after_the_primary_has_used_a_gtid_out_of_order() {
+    run("gtid_out_of_order", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let cluster = &bed.cluster;
+        let db1 = cluster.host("db1");
+        let uuid: String = db1.value("SELECT @@server_uuid").await;
+        db1.execute(&[
+            &format!("SET gtid_next='{uuid}:1000000'"),
+            "BEGIN",
+            "COMMIT",
+            "SET gtid_next=AUTOMATIC",
+        ])
+        .await;
+        at_rest(cluster, "db1").await;
+
+        let lock = cluster.host("db2").hold("LOCK TABLES app.t READ").await;
+        renewed(cluster, 10).await;
+        let status = cluster.subcommand("db1", &["status"]).await;
+        assert!(!status.stdout.contains("skipped"), "{}", status.stdout);
+        drop(lock);
+
+        at_rest(cluster, "db1").await;
+        db1.kill(Kind::Mysqld);
+        bed.failed_over_from("db1").await;
+        bed.end().await;
+    });
+}
+
 /// The log fails before the agent can restore `ABORT_SERVER`.
 #[test]
 #[ignore = "needs servers"]

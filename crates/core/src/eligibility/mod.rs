@@ -9,5 +9,6 @@ pub mod problems;
 mod progress;
 pub(crate) mod rehearsals;
 pub mod requirements;
+pub(crate) mod skips;
 pub(crate) mod stalls;
 pub mod upstream_replicas;

@@ -20,14 +20,13 @@ use std::time::Duration;
 pub(crate) use super::progress::ReplicationProgress;
 use super::progress::no_progress;
 use super::requirements::{LOG_BIN, LOG_REPLICA_UPDATES, PERFORMANCE_SCHEMA};
+use super::skips::Skips;
 use super::{filters, non_sync, rehearsals};
 use crate::context::Context;
 use crate::findings;
 use crate::flushing;
 use crate::health::renewals::Renewals;
-use crate::message::plural;
 use crate::model::facts::{Channel, ServerFacts};
-use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::records::{AgentRecord, DurabilityMode, Ineligibility, IneligibleKind};
 use crate::model::server::DiskSpace;
@@ -87,9 +86,7 @@ pub(crate) struct Eligibility {
     pub(crate) renewals: Renewals,
     /// When and why a promotion last failed to enable writes.
     pub(crate) write_enable_failure: Option<(Moment, Message)>,
-    /// The transactions that replication has skipped. A gap shows only while this server is ahead of the floor or the
-    /// watermark, so it is remembered until it is filled.
-    skipped: GtidSet,
+    pub(crate) skips: Skips,
 }
 
 impl Eligibility {
@@ -97,51 +94,7 @@ impl Eligibility {
     pub(crate) fn observe(&mut self, ctx: &Context<'_>) {
         self.progress.observe(ctx);
         self.renewals.observe(ctx);
-        self.update_skipped(ctx);
-    }
-
-    /// Adds newly found gaps to `skipped`, and forgets transactions that have arrived or are no longer needed.
-    fn update_skipped(&mut self, ctx: &Context<'_>) {
-        if ctx.is_restoring() {
-            self.skipped = GtidSet::new();
-            return;
-        }
-
-        let Some(facts) = ctx.facts() else { return };
-        let gap = find_gap(ctx).unwrap_or_default();
-        self.skipped = gap.union(&self.skipped).subtract(&facts.executed);
-        if self.skipped.is_empty() {
-            return;
-        }
-
-        // A forced promotion may have given them up.
-        if let Some(lease) = ctx.lease_node()
-            && !lease.record.watermark.is_empty()
-        {
-            let mut on_primary = lease.record.watermark.clone();
-            if let Some(topology) = ctx.topology() {
-                on_primary = on_primary.union(&topology.record.durability.floor);
-            }
-            self.skipped = self.skipped.intersection(&on_primary);
-        }
-    }
-
-    /// Describes the transactions that replication has skipped, if any.
-    pub(crate) fn skipped_transactions(&self) -> Option<Message> {
-        const SHOWN_INTERVALS: usize = 3;
-
-        if self.skipped.is_empty() {
-            return None;
-        }
-
-        let problem = format!(
-            "data is missing: replication has skipped {} ({})",
-            plural(self.skipped.count(), "transaction"),
-            self.skipped.first_intervals(SHOWN_INTERVALS)
-        );
-        let hint = "run 'mysql-ha-agent rejoin --clone', or restore a backup with a server_id that this cluster \
-                    has never used";
-        Some(Message::new(problem).with_hint(hint))
+        self.skips.observe(ctx);
     }
 }
 
@@ -290,57 +243,7 @@ pub(crate) fn missing_rows(ctx: &Context<'_>, state: &Eligibility) -> Option<Mes
         return Some(unflushed);
     }
 
-    state.skipped_transactions()
-}
-
-/// Returns the transactions that this replica lacks although it has received later ones.
-///
-/// The primary had executed the floor and the watermark before it assigned any GTID outside them. A replica with such a
-/// GTID must therefore have them. MySQL does not check this: it silently skips events with the replica's `server_id`.
-fn find_gap(ctx: &Context<'_>) -> Option<GtidSet> {
-    let topology = &ctx.topology()?.record;
-    let facts = ctx.facts()?;
-
-    // The lease names the writer even during an election, in which the gap matters most.
-    let lease = &ctx.lease_node()?.record;
-    if lease.name == ctx.me() || !lease.writes_enabled || lease.epoch != topology.epoch {
-        return None;
-    }
-    let writer = topology.members.get(&lease.name)?;
-
-    let published = [&lease.watermark, &topology.durability.floor];
-    published
-        .into_iter()
-        .find_map(|set| gap_in(facts, set, &writer.server_uuid))
-}
-
-/// Returns the transactions that the local server has skipped in `published`, a set that the writer has executed.
-fn gap_in(facts: &ServerFacts, published: &GtidSet, writer_uuid: &str) -> Option<GtidSet> {
-    let mut local_sets = vec![facts.received()];
-    // The retrieved set still lists transactions that the applier has passed, and whose GTIDs were lost since.
-    if facts.commits_in_order {
-        local_sets.push(facts.executed.clone());
-    }
-
-    local_sets
-        .iter()
-        .map(|local| skipped_part(published, local, writer_uuid))
-        .find(|gap| !gap.is_empty())
-}
-
-/// Returns the transactions of `published`, a set that the writer has executed, which `local` lacks although it has a
-/// later transaction of that writer.
-fn skipped_part(published: &GtidSet, local: &GtidSet, writer_uuid: &str) -> GtidSet {
-    let from_writer = local.of_server(writer_uuid);
-    let is_past_published = !published.contains(&from_writer);
-    if is_past_published {
-        return published.subtract(local);
-    }
-
-    // The writer assigns its numbers in order, so `local` must have all of them up to its highest.
-    let up_to_highest = from_writer.without_gaps();
-    let expected = published.of_server(writer_uuid).intersection(&up_to_highest);
-    expected.subtract(&from_writer)
+    state.skips.describe()
 }
 
 /// Describes filters that may have dropped data, including past replication filters ([`crate::model::filtered`]).

@@ -5,6 +5,7 @@
 
 use super::{choice, upstream};
 use crate::context::Context;
+use crate::eligibility::skips::out_of_order;
 use crate::message::plural;
 use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
@@ -55,12 +56,19 @@ pub(super) fn find(ctx: &Context<'_>) -> Option<Gap> {
         local_sets.push(&facts.executed);
     }
 
+    let out_of_order = match &ctx.view.server.remote.head {
+        Some(primary) => out_of_order(&primary.executed, &primary.server_uuid),
+        None => GtidSet::new(),
+    };
+
     let mut skipped = GtidSet::new();
     let mut overtaken = GtidSet::new();
     for local in local_sets {
         let missing = upstream.logged.subtract(local);
         skipped = skipped.union(&upstream.already_sent(ctx, &missing, local));
-        overtaken = overtaken.union(&missing.intersection(&local.without_gaps()));
+
+        let before_local = local.subtract(&out_of_order).without_gaps();
+        overtaken = overtaken.union(&missing.intersection(&before_local));
     }
 
     if !skipped.is_empty() {
@@ -131,8 +139,11 @@ impl<'a> Upstream<'a> {
         // Another server's GTID may have come by another way, so it proves only the lower numbers of that server.
         let before_newer = newer.without_gaps();
 
-        // A server logs its own transactions in the order of their numbers.
-        let before_own = local.of_server(self.server_uuid).without_gaps();
+        // A server logs the numbers that it assigns in ascending order.
+        let own = local.of_server(self.server_uuid);
+        let before_own = own
+            .subtract(&out_of_order(self.executed, self.server_uuid))
+            .without_gaps();
 
         missing.intersection(&before_newer.union(&before_own))
     }

@@ -823,6 +823,37 @@ fn skipped_transactions_are_reported_until_they_are_executed() {
     assert!(!world.step().lacks_rows);
 }
 
+/// Returns whether a replica that has db1's transactions `on_replica` reports a skip, once db1 has `on_primary`.
+fn has_skipped(world: &mut World, on_primary: &str, on_replica: &str) -> bool {
+    world.lease().watermark = format!("{}:{on_primary}", uuid("db1")).parse().unwrap();
+    world.facts().executed = format!("{}:{on_replica}", uuid("db1")).parse().unwrap();
+    world.step().lacks_rows
+}
+
+#[test]
+fn lag_behind_a_primary_that_fills_a_gap_in_its_own_gtids_is_no_skip() {
+    let mut world = replica();
+
+    assert!(!has_skipped(&mut world, "1-12:20-30", "1-10:20-30"));
+    assert!(
+        !has_skipped(&mut world, "1-35", "1-18:20-30"),
+        "the primary has filled it"
+    );
+    assert!(!has_skipped(&mut world, "1-35", "1-32"));
+}
+
+#[test]
+fn a_skip_is_found_although_the_primary_has_had_a_gap_in_its_own_gtids() {
+    for (case, on_primary, on_replica) in [
+        ("while the primary fills its gap", "1-15:20-30", "1-10:12:20-30"),
+        ("the last number of that gap", "1-35", "1-18:20-31"),
+    ] {
+        let mut world = replica();
+        assert!(!has_skipped(&mut world, "1-10:20-30", "1-10:20-30"));
+        assert!(has_skipped(&mut world, on_primary, on_replica), "{case}");
+    }
+}
+
 #[test]
 fn a_replica_gets_no_reads_while_it_prepares_to_clone() {
     let mut world = primary();

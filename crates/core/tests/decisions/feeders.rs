@@ -494,6 +494,19 @@ fn a_skip_behind_an_external_source_is_found() {
 }
 
 #[test]
+fn lag_behind_a_source_that_fills_a_gap_in_its_own_gtids_is_no_skip() {
+    let mut world = fed_by_external("db7", "1-8:20-30");
+    world.facts().executed = with_writes_of_db7("1-5:20-30");
+    settle(&mut world);
+    assert!(!is_marked(&mut world));
+
+    let mut world = fed_with("1-8:20-30");
+    world.view.server.remote.head.as_mut().unwrap().executed = with_writes_of_db7("1-8:20-30");
+    world.facts().executed = with_writes_of_db7("1-5:20-30");
+    assert_eq!(obstacle(&mut world), "");
+}
+
+#[test]
 fn transactions_that_an_external_source_is_still_applying_are_not_skipped() {
     let mut world = fed_by_external("db8", "1-16");
     world.view.server.remote.head.as_mut().unwrap().committing = format!("{}:6-8", uuid("db7")).parse().unwrap();

@@ -207,6 +207,18 @@ impl GtidSet {
         filled
     }
 
+    /// Returns each origin's GTIDs from number 1 up to the first one that is missing.
+    #[must_use]
+    pub fn before_first_gap(&self) -> Self {
+        let mut prefix = Self::new();
+        for (origin, intervals) in &self.origins {
+            if let Some(&(1, last)) = intervals.first() {
+                prefix.origins.insert(origin.clone(), vec![(1, last)]);
+            }
+        }
+        prefix
+    }
+
     /// Returns the subset that consists of the first `limit` intervals.
     #[must_use]
     pub fn first_intervals(&self, limit: usize) -> Self {
@@ -562,6 +574,11 @@ mod tests {
             }
             all
         })
+    }
+
+    #[test]
+    fn the_first_gap_can_be_at_number_1() {
+        assert_eq!(set("A:1-4:6-9,B:2-9").before_first_gap(), set("A:1-4"));
     }
 
     #[test]

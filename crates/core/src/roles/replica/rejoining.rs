@@ -163,7 +163,7 @@ fn remaining_filters(server: Available<'_>, asked: Moment) -> Option<Message> {
 fn divergence(server: Available<'_>, local: &LocalState) -> Option<Message> {
     let errant = &server.ctx.view.server.errant;
     if errant.is_empty() {
-        return local.eligibility.skipped_transactions();
+        return local.eligibility.skips.describe();
     }
 
     let errant = describe_errant(errant);
