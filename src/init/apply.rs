@@ -38,6 +38,8 @@ const TLS_SETUP: u16 = 3888;
 pub(super) struct Executor<'a> {
     pub config: &'a Config,
     pub admin: Connection,
+    /// The server that the plan was made for.
+    pub server_uuid: &'a str,
     pub repairer: &'a Repairer<'a>,
     pub tree: &'a mut Tree,
     /// mysqld's systemd unit.
@@ -152,19 +154,20 @@ impl Executor<'_> {
         self.repairer.mask(error.message().with_hint(hint))
     }
 
-    /// Waits until this host's agent reports a healthy server.
+    /// Waits until this host's agent reports this server as healthy. A clone must not be requested from an agent that
+    /// manages another one.
     async fn await_agent(&mut self) -> Result<(), Message> {
         let is_healthy = |cluster: &ClusterSnapshot| {
             let agent = cluster.agents.get(&self.config.name);
             let server = agent.and_then(|agent| agent.record.server.as_ref());
-            server.is_some_and(|server| server.healthy)
+            server.is_some_and(|server| server.healthy && server.server_uuid == self.server_uuid)
         };
         if self.tree.until(TIMEOUT, is_healthy).await {
             return Ok(());
         }
 
         let text = format!(
-            "the agent has not reported a healthy server within {} s",
+            "the agent has not reported this server as healthy within {} s",
             TIMEOUT.as_secs()
         );
         Err(Message::new(text).with_hint(store::platform(self.config).hint(Remedy::ReadLog)))

@@ -233,6 +233,7 @@ impl Planner<'_> {
             accounts,
             broken: repairs.map(|repairs| repairs.into_iter().map(|repair| repair.user).collect()),
             cluster: self.cluster,
+            is_agent_local: session::check_own_agent(&local.config, self.cluster).is_ok(),
             login_error,
             defaults_file: local.pid.and_then(observe::defaults_file),
             systemd,
@@ -413,6 +414,7 @@ async fn execute(
     let mut executor = Executor {
         config,
         admin: local.admin,
+        server_uuid: local.server.variable("server_uuid"),
         repairer: &repairer,
         tree,
         unit: local.unit.as_deref(),

@@ -96,6 +96,44 @@ fn hints_lead_from_a_replaced_server_with_writes_to_a_clone() {
 }
 
 #[test]
+#[ignore = "needs servers"]
+fn init_clones_into_a_new_data_directory_under_a_running_agent() {
+    run("replaced_data", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone().long_lease()).await;
+        let (cluster, db3) = (&bed.cluster, bed.cluster.host("db3"));
+        let written = bed.writer.stop().await;
+
+        // The template has the agent's account, which a new server lacks. The agent must not get in before it is gone.
+        db3.pause(Kind::Agent);
+        cluster.erase_data("db3");
+        cluster.start_mysqld("db3").await;
+        db3.execute(&["SET sql_log_bin=0", "DROP USER agent, repl", "DROP ROLE mysql_ha_agent"])
+            .await;
+        db3.resume(Kind::Agent);
+
+        let new_uuid: String = db3.value("SELECT @@server_uuid").await;
+        let agent = wait_for("the agent is locked out", LIMIT, async || {
+            let agent = cluster.tree.get("agents/db3").await?;
+            agent
+                .filter(|agent| agent["login_denied"] == true)
+                .ok_or_else(|| "not yet".to_owned())
+        })
+        .await;
+        assert!(
+            agent["server"]["server_uuid"]
+                .as_str()
+                .is_some_and(|uuid| uuid != new_uuid)
+        );
+
+        let _supervisor = KeptRunning::start(db3);
+        let init = ["init", "--clone", "--defaults-file", "/dev/null"];
+        cluster.subcommand_within("db3", &init, LIMIT * 2).await.expect_code(0);
+        at_rest(cluster, "db1").await;
+        assert_nothing_lost(cluster, &written).await;
+    });
+}
+
+#[test]
 #[ignore = "needs root"]
 fn server_that_nobody_can_log_in_to_over_the_network_is_fenced() {
     run("replaced_no_login", async |sandbox| {

@@ -244,6 +244,16 @@ impl Cluster {
         fill_data_directory(host, &template);
     }
 
+    /// Kills a host's mysqld and gives it a new data directory. The agent, the guard and their state remain.
+    pub fn erase_data(&self, name: &str) {
+        let host = self.host(name);
+        host.kill(Kind::Mysqld);
+
+        let template = self.sandbox.mysql(self.options.version, "data-template");
+        std::fs::remove_dir_all(host.data_directory()).expect("the data directory can be deleted");
+        fill_data_directory(host, &template);
+    }
+
     /// Starts the host's member of ZooKeeper, if it has one.
     pub(super) fn start_member_of(&self, host: &Host) {
         if !self.options.standalone {

@@ -35,6 +35,8 @@ pub(crate) struct Input<'a> {
     /// The users that a member has to repair, or why it must not.
     pub broken: Result<Vec<String>, Message>,
     pub cluster: &'a ClusterSnapshot,
+    /// Whether the agent with this host's name, if there is one, runs on this host and with this `state_dir`.
+    pub is_agent_local: bool,
     /// Why this host cannot log in to the [`primary`] or the donor with the cluster's accounts.
     pub login_error: Option<Message>,
     /// mysqld's `--defaults-file`.
@@ -52,6 +54,18 @@ impl Input<'_> {
     /// Returns whether this host's agent is running already.
     pub(super) fn is_agent_running(&self) -> bool {
         self.cluster.agents.contains_key(&self.config.name)
+    }
+
+    /// Returns whether this server's own agent is running and cannot use it. Such an agent still reports the last
+    /// server that it could read.
+    pub(super) fn is_agent_locked_out(&self) -> bool {
+        let Some(agent) = self.cluster.agents.get(&self.config.name) else {
+            return false;
+        };
+
+        let agent = &agent.record;
+        let is_own_agent = self.is_agent_local && agent.address == self.config.mysql.advertise.to_string();
+        is_own_agent && agent.server.as_ref().is_some_and(|server| !server.healthy)
     }
 
     /// Returns the agents of the other hosts.

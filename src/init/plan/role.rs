@@ -53,10 +53,15 @@ pub(super) fn determine(input: &Input<'_>) -> Result<Role, Message> {
         return Ok(Role::Member);
     }
 
-    // The configuration or the data directory may be a copy of another member's.
-    if let Some(duplicate) = findings::duplicate_name(cluster, name, uuid) {
+    // The configuration may be a copy of another member's. But if the data directory was replaced under a running
+    // agent, that agent reports the old server until this run lets it in.
+    if !input.is_agent_locked_out()
+        && let Some(duplicate) = findings::duplicate_name(cluster, name, uuid)
+    {
         return Err(duplicate);
     }
+
+    // The data directory may be a copy too.
     if let Some(duplicate) = findings::duplicate_uuid(input.other_agents(), uuid) {
         return Err(duplicate);
     }

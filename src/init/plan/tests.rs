@@ -14,6 +14,7 @@ use crate::init::layout;
 use crate::init::settings::secrets_path;
 use crate::mysql::admin::provision::Server;
 use crate::operations::tests::{at, seen};
+use mysql_ha_core::model::records::AgentRecord;
 use mysql_ha_core::model::snapshot::{ClusterSnapshot, Node};
 
 #[derive(Clone)]
@@ -24,6 +25,7 @@ struct Host {
     server: Server,
     accounts: BTreeMap<String, Account>,
     cluster: ClusterSnapshot,
+    is_agent_local: bool,
     login_error: Option<Message>,
     /// With `--tls`: whether the server has its own certificate.
     has_certificate: Option<bool>,
@@ -70,6 +72,7 @@ impl Host {
             server,
             accounts: BTreeMap::new(),
             cluster: ClusterSnapshot::default(),
+            is_agent_local: true,
             login_error: None,
             has_certificate: None,
             ca: "CA",
@@ -189,6 +192,7 @@ impl Host {
             accounts: self.accounts.clone(),
             broken: Ok(Vec::new()),
             cluster: &self.cluster,
+            is_agent_local: self.is_agent_local,
             login_error: self.login_error.clone(),
             defaults_file: None,
             systemd: self.has_systemd.then_some(Systemd {
@@ -696,6 +700,31 @@ fn async_keeps_the_durability_settings() {
         .steps("")
         .contains("sync_binlog")
     );
+}
+
+#[test]
+fn only_the_servers_own_locked_out_agent_may_report_another_server() {
+    fn agent(host: &mut Host) -> &mut AgentRecord {
+        &mut host.cluster.agents.get_mut("db2").unwrap().record
+    }
+
+    let mut replaced = Host::empty().with_agent("db2", "old");
+    agent(&mut replaced).server.as_mut().unwrap().healthy = false;
+    assert_eq!(replaced.plan("--join f --clone").unwrap().role, Role::NotYetReplicating);
+
+    let mut other_host = replaced.clone();
+    other_host.is_agent_local = false;
+
+    let mut other_instance = replaced.clone();
+    agent(&mut other_instance).address = "db2:3307".to_owned();
+
+    let mut working = replaced.clone();
+    agent(&mut working).server.as_mut().unwrap().healthy = true;
+
+    for host in [other_host, other_instance, working] {
+        let why = host.plan("--join f --clone").map(drop).unwrap_err();
+        assert!(why.text().contains("the name db2 is in use"), "{why}");
+    }
 }
 
 #[test]
