@@ -49,6 +49,10 @@ pub(super) async fn wait(config: &Config, path: &Path, tree: &Tree, plan: &Plan)
                 if problem.is_none() && check_failed {
                     problem = Some(Message::new("'check' has failed"));
                 }
+                // A plan without an agent leaves out the bootstrap and the clone.
+                if problem.is_none() && !plan.has_agent {
+                    problem = Some(Message::new("the agent has only just started").with_hint("repeat the command"));
+                }
                 return Verdict { report, problem };
             }
         }
