@@ -10,7 +10,8 @@ use tokio::time::Instant;
 use super::Reporter;
 use crate::config::Config;
 use crate::local_server::target::own_target;
-use crate::mysql::admin::clone_checks;
+use crate::mysql::admin::clone_checks::{self, GateError};
+use crate::mysql::connection::error::MysqlError;
 use crate::operations::session::{self, Tree};
 use crate::os::clock;
 use crate::os::runtime::exit::{Exit, SubcommandError, refused};
@@ -243,9 +244,14 @@ async fn check_clone(
 
     let recipient = own_target(config);
     let donor = recipient.at(&donor.address)?;
-    clone_checks::check(&plan, &recipient, &donor, &config.heartbeat.schema)
-        .await
-        .map_err(Message::from)
+    match clone_checks::check(&plan, &recipient, &donor, &config.heartbeat.schema).await {
+        Err(GateError::Mysql(MysqlError::AccessDenied { .. })) if agent.login_denied => {
+            Err(Message::new("this server denies the agent's login")
+                .with_hint("to repair the account, run 'mysql-ha-agent init'")
+                .with_hint("if the data directory is new, run 'mysql-ha-agent init --join FILE --clone'"))
+        }
+        result => result.map_err(Message::from),
+    }
 }
 
 /// Shows progress until the rejoin ends, and describes the result.

@@ -125,6 +125,9 @@ fn init_clones_into_a_new_data_directory_under_a_running_agent() {
                 .is_some_and(|uuid| uuid != new_uuid)
         );
 
+        let refused = cluster.subcommand("db3", &["rejoin", "--clone"]).await.expect_code(5);
+        assert!(refused.stderr.contains("init --join FILE --clone"), "{refused:?}");
+
         let _supervisor = KeptRunning::start(db3);
         let init = ["init", "--clone", "--defaults-file", "/dev/null"];
         cluster.subcommand_within("db3", &init, LIMIT * 2).await.expect_code(0);

@@ -46,8 +46,9 @@ fn check_needs_no_ca_key(input: &Input<'_>, role: Role) -> Result<(), Message> {
     let uses_our_ca = input.config.mysql.tls().is_some_and(|tls| tls.ca_file == our_ca_file);
 
     if uses_our_ca && role != Role::Member && !authority::is_issued(&input.server.certificate) {
-        return Err(Message::new("this server has no certificate from the cluster's CA yet")
-            .with_hint("run 'mysql-ha-agent init --join FILE' with the cluster's agent.secrets"));
+        let clone = if input.args.clone { " --clone" } else { "" };
+        let hint = format!("run 'mysql-ha-agent init --join FILE{clone}' with the cluster's agent.secrets");
+        return Err(Message::new("this server has no certificate from the cluster's CA yet").with_hint(hint));
     }
     Ok(())
 }
