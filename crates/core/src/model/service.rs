@@ -11,11 +11,11 @@ pub(crate) const SLOW_COMMIT: Duration = Duration::from_millis(300);
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Service {
     /// One sample a second. It is bad if the server was full, or has turned a client away.
-    pub connections: Window,
+    pub connections: Window<10>,
     /// One sample for each login that the agent rehearses. It is bad if the server did not answer.
-    pub logins: Window,
-    /// One sample for each heartbeat.
-    pub commits: Window,
+    pub logins: Window<10>,
+    /// One sample for each heartbeat. Packet loss delays only some commits, so ten in a row can be quick by chance.
+    pub commits: Window<25>,
 }
 
 impl Service {
@@ -25,22 +25,22 @@ impl Service {
     }
 }
 
-/// A verdict on the last few samples. It has two thresholds, so that a fault which comes and goes is reported steadily.
+/// A verdict on the last `SAMPLES` samples. It has two thresholds, so that a fault which comes and goes is reported
+/// steadily.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Window {
+pub struct Window<const SAMPLES: usize> {
     samples: VecDeque<bool>,
     is_bad: bool,
 }
 
-impl Window {
-    const SAMPLES: usize = 10;
+impl<const SAMPLES: usize> Window<SAMPLES> {
     const BAD_TO_BEGIN: usize = 4;
     const BAD_TO_CONTINUE: usize = 2;
 
     /// Adds a sample, forgets the oldest one if the window is full, and updates the verdict.
     pub fn record(&mut self, is_bad: bool) {
         self.samples.push_front(is_bad);
-        self.samples.truncate(Self::SAMPLES);
+        self.samples.truncate(SAMPLES);
 
         let bad = self.samples.iter().filter(|is_bad| **is_bad).count();
         let threshold = if self.is_bad {
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     fn verdicts(samples: &str) -> String {
-        let mut window = Window::default();
+        let mut window = Window::<10>::default();
         let mut verdicts = String::new();
         for sample in samples.chars() {
             window.record(sample == 'x');
@@ -79,5 +79,21 @@ mod tests {
     #[test]
     fn a_fault_that_comes_and_goes_is_reported_until_it_ends() {
         assert_eq!(verdicts("x.x.x.x...x...x.......x"), "......xxxxxxxxxxxxxx...");
+    }
+
+    #[test]
+    fn slow_commits_are_reported_steadily_under_packet_loss() {
+        // The heartbeats of a primary that lost a quarter of its packets. An `x` took more than 300 ms.
+        let heartbeats = "...x.x...x..x.x.x...x..x..x.x.x....x....x...x.......xxxx...x.x..x.xx.........x..xxxx....x.";
+        let mut service = Service::default();
+        let mut verdicts = Vec::new();
+        for heartbeat in heartbeats.chars() {
+            let took = Duration::from_millis(if heartbeat == 'x' { 600 } else { 50 });
+            service.record_commit(took, Duration::ZERO);
+            verdicts.push(service.commits.is_bad());
+        }
+
+        verdicts.dedup();
+        assert_eq!(verdicts, [false, true]);
     }
 }
