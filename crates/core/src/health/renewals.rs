@@ -13,6 +13,8 @@ const MEMORY: Duration = Duration::from_secs(60);
 /// The recent renewals of our lease.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Renewals {
+    /// The epoch of our latest term as primary.
+    epoch: u64,
     last: Option<Renewal>,
     /// Those that were late through a fault of this host.
     late: Vec<LateRenewal>,
@@ -44,6 +46,13 @@ impl Renewals {
         }
 
         let Some(term) = ctx.term() else { return };
+
+        // We were promoted although the lease is unstable. Giving up the role again would only repeat that election.
+        if term.lease.epoch != self.epoch && self.is_unstable() {
+            self.late.clear();
+        }
+        self.epoch = term.lease.epoch;
+
         let is_new_renewal = self.last.as_ref().is_none_or(|last| last.until != term.lease.until);
         if !is_new_renewal {
             return;

@@ -7,6 +7,7 @@ use mysql_ha_core::context::Context;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{DurabilityMode, IoStall, Rehearsal, Rehearsals};
 use mysql_ha_core::model::rule::Rule;
+use mysql_ha_core::model::snapshot::Node;
 use mysql_ha_core::readiness::{Readiness, failover};
 
 use super::scenarios::Add;
@@ -91,6 +92,19 @@ pub(crate) fn scenarios(case: Add<'_>) {
 fn an_asynchronous_primary_keeps_its_role_despite_an_unstable_lease() {
     let mut world = renewed_after(&[T / 2, T], 10).with(contained);
     world.topology().durability.mode = DurabilityMode::Async;
+    assert_eq!(world.step().rule, Rule::PrimaryReadOnly);
+}
+
+#[test]
+fn an_unstable_primary_that_is_elected_again_keeps_its_role() {
+    let mut world = renewed_after(&[T / 2, T], 10).with(contained);
+    let epoch = world.topology().epoch + 1;
+    world.topology().epoch = epoch;
+    world.lease().epoch = epoch;
+    world.local_lease().epoch = epoch;
+    if let Node::Present(master) = &mut world.view.snapshot.master {
+        master.record.epoch = epoch;
+    }
     assert_eq!(world.step().rule, Rule::PrimaryReadOnly);
 }
 
