@@ -8,6 +8,7 @@ use crate::context::Context;
 use crate::findings;
 use crate::message::describe_errant;
 use crate::model::backlog::FAR;
+use crate::model::facts::is_purge_error;
 use crate::model::message::Message;
 use crate::model::records::{AgentRecord, IneligibleKind, Member, MemberState, Mode, ServerRecord, Topology};
 use crate::model::rule::Rule;
@@ -379,11 +380,7 @@ pub(crate) fn other_eligible<'a>(ctx: &Context<'a>, topology: &Topology) -> Opti
 
 /// Returns whether an agent has no eligibility problems and could be promoted automatically.
 fn is_eligible(ctx: &Context<'_>, topology: &Topology, agent: &AgentRecord) -> bool {
-    // A leader that has failed to fetch from us cannot finish the election.
-    let source = agent.server.as_ref().and_then(|server| server.source.as_ref());
-    let fails_to_replicate_from_us =
-        source.is_some_and(|source| source.address == ctx.view.config.address && source.error.is_some());
-    if fails_to_replicate_from_us && ctx.last_writer() != Some(ctx.me()) {
+    if cannot_fetch_from_us(ctx, agent) {
         return false;
     }
 
@@ -395,6 +392,21 @@ fn is_eligible(ctx: &Context<'_>, topology: &Topology, agent: &AgentRecord) -> b
     let has_worse_data = verification::is_worse(topology, &agent.name, ctx.me());
     let is_too_new = too_new(&ctx.view.snapshot, topology, &agent.name, ctx.last_writer()).is_some();
     !has_worse_data && !is_too_new
+}
+
+/// Returns whether an agent has failed to replicate from this server, and so could not finish an election.
+fn cannot_fetch_from_us(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
+    let Some(source) = agent.server.as_ref().and_then(|server| server.source.as_ref()) else {
+        return false;
+    };
+    let Some(error) = &source.error else { return false };
+    if source.address != ctx.view.config.address {
+        return false;
+    }
+
+    // Every replica of a failed primary has a connection error, which says nothing about a fetch.
+    let is_last_writer = ctx.last_writer() == Some(ctx.me());
+    !is_last_writer || is_purge_error(error)
 }
 
 /// Returns whether an agent reports a server that has no eligibility problems and [catches up](catches_up).

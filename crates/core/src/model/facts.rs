@@ -194,11 +194,16 @@ impl Channel {
         self.io == IoThread::Connecting && self.io_error.contains("Access denied")
     }
 
-    /// Whether the source has purged binary logs that this server needs (error 1236, as worded in 8.0 and later).
+    /// Whether the source has purged binary logs that this server needs.
     #[must_use]
     pub(crate) fn is_purged(&self) -> bool {
-        self.io == IoThread::No && self.io_error.contains("error 1236") && self.io_error.contains("purged")
+        self.io == IoThread::No && is_purge_error(&self.io_error)
     }
+}
+
+/// Returns whether an IO thread's error says that needed binary logs are gone (error 1236, as worded in 8.0 and later).
+pub(crate) fn is_purge_error(error: &str) -> bool {
+    error.contains("error 1236") && error.contains("purged")
 }
 
 /// What the IO thread does ("Replication I/O (Receiver) Thread States" in the manual).

@@ -243,6 +243,19 @@ fn failure_to_enable_writes_defers_to_other_candidates() {
         priority_after(gave_up.clone().with(|w| w.agent("db3").healthy = false), 1),
         100
     );
+
+    // Only purged logs show that db3 could not take over.
+    for (error, priority) in [
+        ("Error reconnecting to source", 0),
+        ("Got fatal error 1236: the source purged required binary logs", 100),
+    ] {
+        let mut world = gave_up.clone();
+        world.lease().name = "db2".into();
+        let source = world.agent("db3").source.as_mut().unwrap();
+        source.address = address("db2");
+        source.error = Some(error.into());
+        assert_eq!(priority_after(world, 1), priority, "{error}");
+    }
     assert_eq!(priority_after(gave_up, 60), 100);
 }
 

@@ -76,6 +76,9 @@ impl World {
                     missing: set.subtract(&executed()),
                 })
             }
+            (Done::Yes, MysqlAction::FindLocked) => Ok(ActionResult::Locked {
+                members: self.servers[i].locked.values().cloned().collect(),
+            }),
             (Done::Yes, _) => Ok(ActionResult::Done),
         };
         if action.kind() != MysqlKind::WaitApplied {
@@ -144,7 +147,10 @@ impl World {
                 }
                 let source = self.host_at(from);
                 if self.purged == Some(source) {
+                    let user = self.servers[i].user.clone();
+                    self.servers[i].point_at(source, &user);
                     self.stop_io(i);
+                    self.servers[i].channel.as_mut().unwrap().io_error = "error 1236: purged".to_owned();
                     return Done::Failed("the source has purged it".into());
                 }
                 if !self.servers[i]
@@ -351,8 +357,9 @@ impl World {
             MysqlAction::Clone(params) => self.start_clone(i, params).into(),
             MysqlAction::CancelClone => self.cancel_clone(i).into(),
             MysqlAction::FinishClone { operation } => self.clean_up_clone(i, operation).into(),
-            // These need replication errors or binary log contents, which are not simulated.
-            MysqlAction::FindLocked | MysqlAction::ReconcileHeartbeats { .. } | MysqlAction::ReconcileNoOps { .. } => {
+            MysqlAction::FindLocked => Done::Yes,
+            // These need binary log contents, which are not simulated.
+            MysqlAction::ReconcileHeartbeats { .. } | MysqlAction::ReconcileNoOps { .. } => {
                 panic!("server {i}: {action:?}")
             }
             MysqlAction::DisconnectReplicas { .. } => panic!("server {i} has no unmanaged replicas"),

@@ -102,6 +102,8 @@ pub(crate) struct Replication {
     pub(crate) first_arrival: u64,
     /// The source incarnation that accepted this connection. The connection survives short stalls and partitions.
     pub(crate) readmit: Option<u32>,
+    /// Why the IO thread has stopped. Starting it clears the error.
+    pub(crate) io_error: String,
     /// The account used to connect.
     pub(crate) user: String,
 }
@@ -189,6 +191,7 @@ impl Mysqld {
             partial: 0,
             first_arrival: 0,
             readmit: Some(1),
+            io_error: String::new(),
             user: user.clone(),
         });
         Self {
@@ -543,6 +546,7 @@ impl Mysqld {
             first_arrival: 0,
             readmit: None,
             user: user.to_owned(),
+            io_error: String::new(),
         });
     }
 
@@ -588,7 +592,7 @@ impl Mysqld {
                 until: self.until,
                 backup: self.backup.then(|| "session 7".into()),
                 filters: vec![],
-                io_error: String::new(),
+                io_error: channel.io_error.clone(),
                 sql_error: String::new(),
                 sql_errno: 0,
                 worker_table_dropped: false,
