@@ -124,6 +124,7 @@ impl Drop for Server {
 pub struct Gate {
     pub port: u16,
     shut: watch::Sender<bool>,
+    holds_requests: watch::Sender<bool>,
 }
 
 impl Gate {
@@ -132,13 +133,18 @@ impl Gate {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let (shut, is_shut) = watch::channel(false);
+        let (holds_requests, is_holding) = watch::channel(false);
 
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(forward_until_shut(client, server, is_shut.clone()));
+                tokio::spawn(forward_until_shut(client, server, is_shut.clone(), is_holding.clone()));
             }
         });
-        Gate { port, shut }
+        Gate {
+            port,
+            shut,
+            holds_requests,
+        }
     }
 
     pub fn shut(&self) {
@@ -148,13 +154,27 @@ impl Gate {
     pub fn open(&self) {
         self.shut.send_replace(false);
     }
+
+    /// Stops forwarding to the server. What the server sends, such as watch events, still arrives.
+    pub fn hold_requests(&self) {
+        self.holds_requests.send_replace(true);
+    }
 }
 
 /// Relays a client's connection to the server, until it ends or the gate is shut.
-async fn forward_until_shut(mut client: TcpStream, server_port: u16, mut is_shut: watch::Receiver<bool>) {
+async fn forward_until_shut(
+    mut client: TcpStream,
+    server_port: u16,
+    mut is_shut: watch::Receiver<bool>,
+    mut is_holding: watch::Receiver<bool>,
+) {
     let forwarding = async {
         let mut server = TcpStream::connect(("127.0.0.1", server_port)).await.unwrap();
-        let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
+        tokio::select! {
+            _ = tokio::io::copy_bidirectional(&mut client, &mut server) => return,
+            Ok(()) = async { is_holding.wait_for(|holds| *holds).await.map(drop) } => {}
+        }
+        let _ = tokio::io::copy(&mut server, &mut client).await;
     };
 
     tokio::select! {

@@ -598,6 +598,41 @@ fn unnoticed_disconnect_leaves_no_stale_view() {
     own.block_on(a.until(|view| view.switchover.present().is_some()));
 }
 
+/// A follower with a bad link to its leader answers late, but its watch events keep the connection from timing out.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
+async fn session_leaves_a_server_that_sends_only_events() {
+    let server = Server::start().await;
+    let other = Agent::ready(&server, "db2").await;
+    let bad = Gate::to(server.port).await;
+    let good = Gate::to(server.port).await;
+    let mut options = server.options();
+    options.hosts = vec![format!("127.0.0.1:{}", bad.port), format!("127.0.0.1:{}", good.port)];
+
+    good.shut();
+    let mut a = Agent::new(options, "db1").await;
+    let before = session(&a.now()).unwrap();
+    good.open();
+    bad.hold_requests();
+
+    let cause_events = async {
+        loop {
+            let create = write(Purpose::Progress, vec![Op::Create(Path::NewLock, vote("db2"))]);
+            assert_done(&other.writer.commit(&create).await);
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    let snapshot = tokio::select! {
+        () = cause_events => unreachable!("the loop does not end"),
+        snapshot = a.until(|view| view.complete && !view.locks.is_empty()) => snapshot,
+    };
+    assert_eq!(
+        session(&snapshot),
+        Some(before),
+        "the session has expired instead of moving"
+    );
+}
+
 /// Expires db1's session while it holds the lease with no renewal pending, and waits for a new session. The caller must
 /// keep the `Gate` alive.
 async fn expired(server: &Server) -> (Agent, Gate) {

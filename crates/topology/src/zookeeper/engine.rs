@@ -24,7 +24,7 @@ const GRACE_PERIOD: Duration = Duration::from_millis(5);
 const AVOIDED_WAIT_DIVISOR: u32 = 12;
 /// How long to avoid a server that closed the connection. It has no quorum, but may soon have one.
 const AVOID_CLOSED: Duration = Duration::from_secs(1);
-/// How long to avoid a server that accepted a connection but did not respond.
+/// How long to avoid a server that accepted a connection but did not respond in time.
 const AVOID_UNRESPONSIVE: Duration = Duration::from_secs(30);
 /// How long to avoid a server with inconsistent data. An operator has to repair it.
 const AVOID_INCONSISTENT: Duration = Duration::from_secs(600);
@@ -110,7 +110,7 @@ impl Drop for Engine {
 pub(super) struct Avoided(HashMap<String, Instant>);
 
 impl Avoided {
-    /// Records that the server accepted but did not respond.
+    /// Records that the server accepted but did not respond in time.
     pub(super) fn mark_unresponsive(&mut self, server: &str) {
         self.avoid(server, AVOID_UNRESPONSIVE);
     }
@@ -132,7 +132,8 @@ impl Avoided {
         *known = until.max(*known);
     }
 
-    fn contains(&self, server: &str) -> bool {
+    /// Returns whether `server` is avoided now.
+    pub(super) fn contains(&self, server: &str) -> bool {
         self.0.get(server).is_some_and(|until| Instant::now() < *until)
     }
 }

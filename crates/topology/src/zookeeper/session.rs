@@ -8,7 +8,7 @@ use std::future::Future;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use zookeeper_client::{
@@ -96,6 +96,7 @@ pub struct LiveSession {
     limit: Duration,
     /// Watchers hold a strong reference. Upgrading fails once the client is being stopped.
     watched: Weak<()>,
+    unresponsive: Arc<Notify>,
 }
 
 /// A recursive watch. Keeps its client from being stopped, which would make the crate panic.
@@ -247,9 +248,19 @@ impl LiveSession {
     /// Runs a call with a timeout. The crate queues calls indefinitely while disconnected.
     pub async fn limited<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, CallError> {
         match timeout(self.limit, call).await {
+            // The crate calls it a bug if we stop the client during a call.
+            Ok(Err(Error::UnexpectedError(_))) if self.watched.strong_count() == 0 => {
+                Err(CallError::Zookeeper(Error::ConnectionLoss))
+            }
             Ok(answer) => answer.map_err(CallError::Zookeeper),
             Err(_) => Err(CallError::TimedOut(self.limit)),
         }
+    }
+
+    /// Asks to move the session to another server, because this one answers too late. The client's own timeout misses
+    /// that, since late responses and watch events keep the connection from being silent.
+    pub(super) fn report_unresponsive(&self) {
+        self.unresponsive.notify_one();
     }
 
     /// Watches `node` recursively. Sends the request immediately, before it is awaited.
@@ -335,6 +346,8 @@ enum ConnectionEnd {
     Disconnected,
     /// The session is valid, but the server returned inconsistent data.
     Inconsistent,
+    /// The session may still be valid, but the server answers too late.
+    Unresponsive,
     SessionEnded(Message),
 }
 
@@ -370,9 +383,10 @@ impl SessionTask {
                     self.failing_since = None;
                     session = Some(engine.client.session().clone());
 
-                    match self.monitor(engine).await {
+                    match self.monitor(engine, &server).await {
                         Some(ConnectionEnd::Disconnected) => {}
                         Some(ConnectionEnd::Inconsistent) => self.avoided.mark_inconsistent(&server),
+                        Some(ConnectionEnd::Unresponsive) => self.avoided.mark_unresponsive(&server),
                         Some(ConnectionEnd::SessionEnded(why)) => {
                             session = None;
                             self.publish_down(why);
@@ -515,12 +529,13 @@ impl SessionTask {
     }
 
     /// Publishes a connection's state until it ends. Returns `None` once all handles are dropped.
-    async fn monitor(&self, engine: Engine) -> Option<ConnectionEnd> {
+    async fn monitor(&self, engine: Engine, server: &str) -> Option<ConnectionEnd> {
         let mut watched = Arc::new(());
         // Subscribe before publishing the client, so that no change is missed.
         let mut states = engine.client.state_watcher();
         let mut state = states.state();
-        let since = self.publish_up(&engine.client, &watched);
+        let unresponsive = Arc::new(Notify::new());
+        let since = self.publish_up(&engine.client, &watched, unresponsive.clone());
 
         let mut inconsistent = self.inconsistent.clone();
         // The original is never marked as seen, so the clone also reports a change that raced with connecting.
@@ -541,6 +556,13 @@ impl SessionTask {
                 Ok(()) = async { inconsistent.wait_for(|reported| *reported == Some(since)).await.map(drop) } => {
                     break ConnectionEnd::Inconsistent;
                 }
+                () = unresponsive.notified() => {
+                    // We returned to an avoided server for lack of a better one. Moving again would only add delays.
+                    if self.options.hosts.len() <= 1 || self.avoided.contains(server) {
+                        continue;
+                    }
+                    break ConnectionEnd::Unresponsive;
+                }
                 Ok(()) = logins.changed() => {
                     // The request is sent at once, and a failure shows in the session's state.
                     for login in logins.borrow().iter() {
@@ -557,6 +579,7 @@ impl SessionTask {
 
         let why = match end {
             ConnectionEnd::Inconsistent => "the server returned inconsistent data",
+            ConnectionEnd::Unresponsive => "the server does not respond within zookeeper.op_timeout",
             _ => "disconnected",
         };
         self.publish_down(Message::new(why));
@@ -594,7 +617,7 @@ impl SessionTask {
     }
 
     /// Publishes the connection and returns its start time.
-    fn publish_up(&self, client: &Client, watched: &Arc<()>) -> Moment {
+    fn publish_up(&self, client: &Client, watched: &Arc<()>, unresponsive: Arc<Notify>) -> Moment {
         let live = LiveSession {
             client: client.clone(),
             since: (self.clock)(),
@@ -602,6 +625,7 @@ impl SessionTask {
             id: client.session_id().0,
             limit: self.options.op_timeout,
             watched: Arc::downgrade(watched),
+            unresponsive,
         };
         info!(
             event = "connected",

@@ -14,7 +14,7 @@ use tracing::warn;
 use super::Clock;
 use super::published::{Answer, apply_published};
 use super::reads::{Answered, Reads};
-use super::session::{LiveSession, SessionHandle, State};
+use super::session::{CallError, LiveSession, SessionHandle, State};
 use super::tree::{ELECTION, Tree};
 use crate::model::path::Path;
 use crate::model::snapshot::ClusterSnapshot;
@@ -222,7 +222,10 @@ impl Task {
         let mut events = match timeout(self.limit, watching).await {
             Ok(Ok(events)) => events,
             Ok(Err(error)) => return WatchEnd::Failed(format!("watching {node}: {error}")),
-            Err(_) => return WatchEnd::Failed(format!("watching {node}: timed out")),
+            Err(_) => {
+                live.report_unresponsive();
+                return WatchEnd::Failed(format!("watching {node}: timed out"));
+            }
         };
 
         loop {
@@ -243,7 +246,13 @@ impl Task {
                 }
                 response = reads.next() => match response {
                     Ok(response) => self.apply(&mut reads, response),
-                    Err(error) => return WatchEnd::Failed(error.to_string()),
+                    Err(error) => {
+                        // One late response only causes a reload. The server is left if that is late too.
+                        if matches!(error, CallError::TimedOut(_)) && !self.snapshot.complete {
+                            live.report_unresponsive();
+                        }
+                        return WatchEnd::Failed(error.to_string());
+                    }
                 },
                 command = self.commands.recv() => match command {
                     Some(Command { paths: Some(paths), reply }) => reads.paths(paths, reply),
