@@ -9,7 +9,9 @@ use crate::model::gtid::GtidSet;
 use crate::model::link::{GtidReset, Link};
 use crate::model::message::Message;
 use crate::model::reason::Reason;
-use crate::model::records::{Durability, DurabilitySettings, IneligibleKind, MemberState, ServerRecord, Topology};
+use crate::model::records::{
+    Durability, DurabilitySettings, IneligibleKind, Lease, MemberState, ServerRecord, Topology,
+};
 use crate::model::remote::RemoteServer;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::Wall;
@@ -72,10 +74,9 @@ pub fn choose(sides: &Sides<'_>, topology: &Topology, asked: Option<Data>) -> Re
     };
 
     if data == Data::Replace {
-        return match &sides.clone {
-            Ok(()) => Ok(data),
-            Err(why) => Err(why.clone()),
-        };
+        sides.clone.clone()?;
+        check_not_paused(sides.own.lease.record())?;
+        return Ok(data);
     }
 
     if data == Data::Keep {
@@ -88,6 +89,17 @@ pub fn choose(sides: &Sides<'_>, topology: &Topology, asked: Option<Data>) -> Re
         return Err(problem.with_hint(format!("{CLONE}, or start from a newer dump")));
     }
     Ok(data)
+}
+
+/// Checks that the cluster can elect a leader after its data is replaced.
+///
+/// # Errors
+/// The lease records a pause. The replacement ends its holder's term, so `resume` could never take effect.
+pub fn check_not_paused(lease: Option<&Lease>) -> Result<(), Message> {
+    if lease.is_some_and(|lease| lease.paused.is_some() && !lease.released) {
+        return Err(Message::new("failover is paused").with_hint("mysql-ha-agent resume"));
+    }
+    Ok(())
 }
 
 /// Fails if the source is an older copy of this cluster. The command then runs on the wrong side.

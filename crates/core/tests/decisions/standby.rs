@@ -708,6 +708,27 @@ fn keeping_data_that_shares_no_transaction_with_the_source_is_allowed_with_a_war
     }
 }
 
+#[test]
+fn data_is_not_replaced_under_a_paused_lease() {
+    let choose = |mut world: World| {
+        let topology = world.topology().clone();
+        let sides = Sides {
+            own: &world.view.snapshot,
+            source: &RemoteServer::default(),
+            is_empty: false,
+            clone: Ok(()),
+        };
+        follow::choose(&sides, &topology, Some(Data::Replace))
+    };
+
+    let paused = replica().with(|w| w.lease().paused = Some("pause".into()));
+    let refusal = choose(paused.clone()).unwrap_err().to_string();
+    assert!(refusal.contains("mysql-ha-agent resume"), "{refusal}");
+
+    // After `fence`, the pause ends with its request.
+    assert_eq!(choose(paused.with(|w| w.lease().released = true)), Ok(Data::Replace));
+}
+
 /// db2 has `executed`, and is due to reset its GTIDs to `after`.
 fn resetting(executed: GtidSet, after: GtidSet) -> World {
     let mut own = link(1, true);

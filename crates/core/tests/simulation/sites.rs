@@ -14,7 +14,7 @@ use mysql_ha_core::model::records::{DurabilityMode, Progress, SwitchoverRequest,
 use mysql_ha_core::model::remote::RemoteView;
 use mysql_ha_core::model::snapshot::{ClusterSnapshot, Session};
 use mysql_ha_core::model::time::{Moment, Wall};
-use mysql_ha_core::standby::follow::{Data, following};
+use mysql_ha_core::standby::follow::{Data, check_not_paused, following};
 use mysql_ha_core::verification::{self, Compared};
 
 use super::ensemble::GRANTED;
@@ -441,7 +441,7 @@ impl Sites {
             .as_ref()
             .is_some_and(|result| !result.done);
         let needs_clone = has_diverged(standby) || (standby.side().unwrap().seed.is_some() && has_failed);
-        if needs_clone && self.sites[active].has_writer() {
+        if needs_clone && self.sites[active].has_writer() && check_not_paused(standby.lease()).is_ok() {
             self.follow(1 - active, Data::Replace);
         }
     }
