@@ -247,7 +247,7 @@ impl Task {
                 response = reads.next() => match response {
                     Ok(response) => self.apply(&mut reads, response),
                     Err(error) => {
-                        // One late response only causes a reload. The server is left if that is late too.
+                        // A late update only causes a reload. The server is left if a full load is late.
                         if matches!(error, CallError::TimedOut(_)) && !self.snapshot.complete {
                             live.report_unresponsive();
                         }
