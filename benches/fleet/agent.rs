@@ -148,6 +148,7 @@ impl Agent {
                             .update(|server| Execution::start(server, id, action, now()));
                         tokio::spawn(self.clone().execute(execution, mysql_busy.take()));
                     }
+                    Command::InterruptMysql => {}
                     Command::Fence(reason, _) => self.fence(reason),
                     other => panic!("{other:?} is not simulated"),
                 }

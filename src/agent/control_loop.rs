@@ -199,6 +199,7 @@ impl ControlLoop {
             Command::Exit(why) => return Err(why),
             Command::Fence(reason, if_blocked) => drop(self.fence.try_send((reason, if_blocked))),
             Command::Mysql { id, action, after } => self.mysql.start(id, action, after),
+            Command::InterruptMysql => self.mysql.interrupt(),
             Command::Write(write) => self.zookeeper.start(write),
             Command::Archive(write) => {
                 if self.archive.try_send(write).is_err() {

@@ -1,7 +1,10 @@
 //! Tests network partitions, which need network namespaces, and the loss of a ZooKeeper member.
 
+use std::time::Duration;
+
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, nothing_happened, renewed};
-use support::{Kind, next_heartbeat, run, wait_for};
+use support::{Direction, Kind, next_heartbeat, run, wait_for};
+use tokio::time::sleep;
 
 /// The primary's agent loses ZooKeeper. Its server is read-only before another is writable, and later rejoins.
 #[test]
@@ -143,5 +146,38 @@ fn zookeeper_leader_killed() {
         );
         assert!(check.has_finding("zookeeper-members", "warn"), "{check:?}");
         nothing_happened(bed, before).await;
+    });
+}
+
+/// The only candidate is waiting for the primary's answer when the primary crashes. The failover must not wait for the
+/// timeout, which is 5 s.
+#[test]
+#[ignore = "needs root"]
+fn election_interrupts_a_replica_that_waits_for_the_lost_primary() {
+    run("interrupted_comparison", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        bed.cluster.host("db2").reload_with("failover.priority", 0);
+        let db3 = bed.cluster.host("db3");
+        let log = || db3.log_tail(Kind::Agent, usize::MAX);
+
+        bed.cluster.cut_mysql("db3", "db1", &[Direction::In, Direction::Out]);
+        db3.execute(&["STOP REPLICA IO_THREAD", "CHANGE REPLICATION SOURCE TO SOURCE_PORT = 1"])
+            .await;
+        wait_for("db3 announces a repair", LIMIT, async || {
+            log().contains("repairing in 2 s").then_some(()).ok_or_else(log)
+        })
+        .await;
+        // The repair logs nothing when it begins.
+        sleep(Duration::from_secs(3)).await;
+
+        bed.cluster.host("db1").kill(Kind::Mysqld);
+        assert_eq!(bed.failed_over_from("db1").await, "db3");
+        assert!(log().contains("no longer waiting for the primary"), "{}", log());
+
+        bed.cluster.heal("db3");
+        bed.cluster.restart_mysqld("db1").await;
+        bed.returns("db1", "db3").await;
+        bed.end().await;
     });
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use tokio::sync::{Mutex, mpsc};
+use tokio::sync::{Mutex, Notify, mpsc};
 use tracing::{debug, info, warn};
 
 use super::rejoin::{persist_clone_done, prepare_clone};
@@ -201,6 +201,8 @@ pub(crate) struct MysqlExecutor {
     pub busy: BusyFlag,
     /// The connections on which actions run.
     pub control: Arc<Mutex<Control>>,
+    /// Reaches the running action, which holds the lock on `control`.
+    interrupt: Arc<Notify>,
     pub ctx: TaskContext,
     /// The file in which `prestop` records the incarnation that is being stopped.
     pub stop_file: Arc<StopFile>,
@@ -216,6 +218,7 @@ impl MysqlExecutor {
         let stop_file = Arc::new(StopFile::at(stop_path));
         Self {
             busy: BusyFlag::default(),
+            interrupt: control.interrupt.clone(),
             control: Arc::new(Mutex::new(control)),
             ctx,
             stop_file,
@@ -241,6 +244,11 @@ impl MysqlExecutor {
             .server
             .update(|server| Execution::start(server, id, action, now()));
         tokio::spawn(self.clone().run(execution, after, busy));
+    }
+
+    /// Makes the running action fail, if it is waiting to read from the primary. Has no effect on a later wait.
+    pub(crate) fn interrupt(&self) {
+        self.interrupt.notify_waiters();
     }
 
     /// Executes the action, reads the server's state back, and records both. The executor stays busy until then.

@@ -21,8 +21,11 @@ pub(crate) async fn compare(
     server_uuid: &str,
 ) -> Result<ActionResult, ControlError> {
     let local = gtids_to_compare(control, server_uuid, &GtidSet::new()).await?;
-    let primary = connect_to_compare(control, address, server_uuid).await?;
-    let errant = errant_gtids(primary, &local).await?;
+    let comparison = async {
+        let primary = connect_to_compare(control, address, server_uuid).await?;
+        errant_gtids(primary, &local).await
+    };
+    let errant = control.unless_interrupted(comparison).await?;
 
     if errant.is_empty() {
         return Ok(ActionResult::Done);

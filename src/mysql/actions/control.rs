@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use mysql_ha_core::model::facts::{Channel, IoState, IoThread};
@@ -15,7 +15,7 @@ use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::outcome::WithOperation;
 pub use crate::mysql::connection::outcome::{ActionResult, ControlError};
-use crate::mysql::connection::queries::{Queries, State};
+use crate::mysql::connection::queries::{Gtids, Queries, State};
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal};
 use crate::mysql::replication::channel::{self, Channels};
 use crate::mysql::replication::channel_options::{ChannelOptions, OptionStore};
@@ -83,6 +83,8 @@ pub struct Control {
     pub(super) unblocked_at: Option<Instant>,
     /// The last drain.
     pub(crate) draining: Option<Draining>,
+    /// Ends a wait in [`Control::unless_interrupted`].
+    pub(crate) interrupt: Arc<Notify>,
 }
 
 /// Retrieved and executed GTIDs, read in that order so that none is missed (see [`facts`]).
@@ -129,6 +131,7 @@ impl Control {
             prechecked_at: None,
             unblocked_at: None,
             draining: None,
+            interrupt: Arc::default(),
         }
     }
 
@@ -175,6 +178,27 @@ impl Control {
     /// Connects to another member with the default timeout.
     pub(super) async fn connect_to(&self, address: &str, server_uuid: &str) -> Result<Connection, ControlError> {
         peer::connect(&self.at(address)?, server_uuid, STATEMENT_TIMEOUT).await
+    }
+
+    /// Awaits a read from the primary, but fails as soon as the action is interrupted. A lost primary never answers,
+    /// and the election needs this executor.
+    pub(super) async fn unless_interrupted<T>(
+        &self,
+        read: impl Future<Output = Result<T, ControlError>>,
+    ) -> Result<T, ControlError> {
+        tokio::select! {
+            result = read => result,
+            () = self.interrupt.notified() => {
+                let why = "no longer waiting for the primary's answer, because a more urgent action is due";
+                Err(ControlError::NotInForce(why.into()))
+            }
+        }
+    }
+
+    /// Reads the primary's GTID sets, unless the action is interrupted.
+    pub(super) async fn gtids_of_primary(&self, primary: &mut Connection) -> Result<Gtids, ControlError> {
+        let read = async { primary.gtids(STATEMENT_TIMEOUT).await.doing(READING_GTIDS) };
+        self.unless_interrupted(read).await
     }
 
     pub(super) async fn state(&mut self) -> Result<State, ControlError> {

@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use mysql_ha_core::model::gtid::GtidSet;
 
-use super::control::{Control, READING_GTIDS};
+use super::control::Control;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
-use crate::mysql::connection::queries::Queries;
-use crate::mysql::connection::{Connection, LazyConnection, STATEMENT_TIMEOUT, literal, within};
+use crate::mysql::connection::{Connection, LazyConnection, literal, within};
 use crate::mysql::replication::heartbeat_table;
 
 /// Timeout for all commits together. One that waits for semi-sync continues on the server, and a retry skips it.
@@ -47,8 +46,10 @@ pub(crate) async fn commit_on_primary(
     server_uuid: &str,
     set: &GtidSet,
 ) -> Result<ActionResult, ControlError> {
-    let mut primary = control.connect_to(address, server_uuid).await?;
-    let missing = primary.gtids(STATEMENT_TIMEOUT).await.doing(READING_GTIDS)?.lacks(set);
+    let mut primary = control
+        .unless_interrupted(control.connect_to(address, server_uuid))
+        .await?;
+    let missing = control.gtids_of_primary(&mut primary).await?.lacks(set);
 
     let commit_all = async {
         for gtid in missing.each() {

@@ -51,19 +51,11 @@ const BLOCKED_AGAIN_POLL: Duration = Duration::from_millis(200);
 impl Control {
     /// Executes one action. If a failover waits for the action, also kills the clients whose locks hold it up.
     pub async fn execute(&mut self, action: &MysqlAction) -> Result<ActionResult, ControlError> {
-        use MysqlAction::{EnableWrites, Fetch, LiftDelay, StartApplier, StopIo};
-
-        // Writes are down until these finish. A statement may also be queued behind another session's STOP REPLICA,
-        // which waits for a blocked applier.
-        let delays_failover = matches!(
-            action,
-            StopIo | StartApplier | LiftDelay | Fetch { .. } | EnableWrites { .. }
-        );
-
+        // A statement may also be queued behind another session's STOP REPLICA, which waits for a blocked applier.
         let watchdog = lock_waits::keep_unblocked(self.conn.target().clone(), self.conn.id());
         tokio::select! {
             result = self.perform(action) => result,
-            never = watchdog, if delays_failover => never,
+            never = watchdog, if action.kind().delays_failover() => never,
         }
     }
 

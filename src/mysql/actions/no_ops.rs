@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use mysql_ha_client::lexer::{Lexer, Token};
 
-use super::control::{Control, READING_GTIDS};
+use super::control::Control;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
 use crate::mysql::connection::queries::Queries;
@@ -324,8 +324,11 @@ pub(super) async fn reconcile(
     server_uuid: &str,
     set: &GtidSet,
 ) -> Result<ActionResult, ControlError> {
-    let mut primary = peer::connect(&control.at(address)?, server_uuid, BATCH_TIMEOUT).await?;
-    let gtids = primary.gtids(STATEMENT_TIMEOUT).await.doing(READING_GTIDS)?;
+    let target = control.at(address)?;
+    let connect = || control.unless_interrupted(peer::connect(&target, server_uuid, BATCH_TIMEOUT));
+
+    let mut primary = connect().await?;
+    let gtids = control.gtids_of_primary(&mut primary).await?;
     let missing = set.subtract(&gtids.executed);
     let some_are_committing = gtids.lacks(set) != missing;
     if some_are_committing {
@@ -333,7 +336,7 @@ pub(super) async fn reconcile(
         return Ok(ActionResult::NotYet { missing });
     }
 
-    let mut markers = peer::connect(&control.at(address)?, server_uuid, BATCH_TIMEOUT).await?;
+    let mut markers = connect().await?;
     let started = Instant::now();
     let commit = async {
         for gtid in missing.each() {

@@ -1,9 +1,7 @@
 //! Recovers a channel whose relay logs are missing, truncated or corrupt, or cannot be applied.
 
-use super::control::{Control, READING_GTIDS};
-use crate::mysql::connection::STATEMENT_TIMEOUT;
-use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
-use crate::mysql::connection::queries::Queries;
+use super::control::Control;
+use crate::mysql::connection::outcome::{ActionResult, ControlError};
 use crate::mysql::facts::{FATAL_ERROR, RELAY_LOG_ERRORS};
 use mysql_ha_core::model::facts::Channel;
 use mysql_ha_core::model::gtid::GtidSet;
@@ -34,9 +32,11 @@ pub(super) async fn reset_if_damaged(
         return Ok(GtidSet::new());
     };
 
-    let mut primary = control.connect_to(address, server_uuid).await?;
+    let mut primary = control
+        .unless_interrupted(control.connect_to(address, server_uuid))
+        .await?;
     let unapplied = control.stop_io().await?.unapplied();
-    let primary_gtids = primary.gtids(STATEMENT_TIMEOUT).await.doing(READING_GTIDS)?;
+    let primary_gtids = control.gtids_of_primary(&mut primary).await?;
     let missing = primary_gtids.lacks(&unapplied);
     if !missing.is_empty() {
         return Err(ControlError::Unapplied {

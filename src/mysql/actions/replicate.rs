@@ -46,12 +46,15 @@ pub(super) async fn replicate(
     // The new primary's first commit waits for this server, and the login costs several round trips.
     let skip_comparison = local.is_empty() && !assumed.is_empty();
     if !skip_comparison {
-        let primary = match route {
-            Route::Local { .. } => connect_to_compare(control, address, server_uuid).await?,
-            Route::Remote => connect_to_other_site(control, address, server_uuid).await?,
+        let comparison = async {
+            let primary = match route {
+                Route::Local { .. } => connect_to_compare(control, address, server_uuid).await?,
+                Route::Remote => connect_to_other_site(control, address, server_uuid).await?,
+            };
+            errant_gtids(primary, &local).await
         };
 
-        let errant = errant_gtids(primary, &local).await?;
+        let errant = control.unless_interrupted(comparison).await?;
         if !errant.is_empty() {
             // An old primary may keep sending no-ops, and no comparison would ever pass.
             if route != Route::Remote && old_source_sends_errant(control, source, &errant).await? {

@@ -63,6 +63,9 @@ pub enum Command {
         /// What must be persisted before the action runs, if anything.
         after: Option<Prerequisite>,
     },
+    /// Make the running MySQL action fail, if it is waiting to read from the primary. Repeated in every step until
+    /// the executor is idle.
+    InterruptMysql,
     /// Start a transaction. The ZooKeeper executor is idle.
     Write(Write),
     /// Queue an incident or history record, which nothing waits for.
@@ -182,6 +185,8 @@ impl Dispatcher {
                     let may_still_commit = self.controller.local.may_still_commit(ctx);
                     Command::Fence(reason, containment::if_blocked(ctx, may_still_commit, reason))
                 }
+                // The running action may be waiting for the lost primary.
+                Action::Mysql(action) if busy.mysql && action.kind().delays_failover() => Command::InterruptMysql,
                 Action::Mysql(_) if busy.mysql => continue,
                 Action::Mysql(action) => {
                     busy.mysql = true;

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use fixtures::world::{NOW, primary, replica};
+use fixtures::world::{NOW, primary, replica, vacant};
 use mysql_ha_core::controller::dispatcher::{Busy, Command, Dispatcher};
 use mysql_ha_core::model::action::{ActionId, MysqlAction};
+use mysql_ha_core::model::facts::IoThread;
 use mysql_ha_core::model::records::Mode;
 
 #[test]
@@ -31,6 +32,20 @@ fn action_for_a_busy_executor_is_dropped_and_repeated() {
             if id == ActionId(later)),
         "{commands:?}"
     );
+}
+
+#[test]
+fn election_interrupts_a_busy_executor() {
+    let mut world = vacant();
+    world.view.config.cooldown = Duration::ZERO;
+    world.channel().io = IoThread::Yes;
+
+    let busy = Busy {
+        mysql: true,
+        zookeeper: false,
+    };
+    let step = Dispatcher::default().step(&world.view, busy, NOW);
+    assert_eq!(step.commands, [Command::InterruptMysql], "{:?}", step.decision.outcome);
 }
 
 #[test]

@@ -314,6 +314,8 @@ impl World {
             Command::StartUnit => self.start_unit(i),
             Command::Fence(reason, if_blocked) => self.start_fence(i, reason, if_blocked),
             Command::Mysql { id, action, after } => self.start_action(i, id, action, after),
+            // A simulated comparison does not wait for an answer.
+            Command::InterruptMysql => {}
             Command::Archive(write) => agent.archive_queue.push(write),
             Command::Write(write) => (agent.executor, agent.executor_sent) = (Some(write), false),
         }

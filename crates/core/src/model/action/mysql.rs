@@ -326,6 +326,15 @@ impl MysqlKind {
         )
     }
 
+    /// Returns whether a failover may have to wait for the action, while writes are down.
+    #[must_use]
+    pub fn delays_failover(self) -> bool {
+        matches!(
+            self,
+            Self::StopIo | Self::StartApplier | Self::LiftDelay | Self::Fetch | Self::EnableWrites
+        )
+    }
+
     /// Returns the name for logs and for `observe` mode.
     #[must_use]
     pub fn name(self) -> &'static str {
