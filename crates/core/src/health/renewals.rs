@@ -18,6 +18,8 @@ pub(crate) struct Renewals {
     last: Option<Renewal>,
     /// Those that were late through a fault of this host.
     late: Vec<LateRenewal>,
+    /// The last version of `topology` under which this agent wanted to keep its role.
+    accepted_topology: Option<i32>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -26,6 +28,8 @@ struct Renewal {
     until: Moment,
     /// The version of each agent's record.
     versions: BTreeMap<String, i32>,
+    /// Whether the renewal after this one has been counted as late.
+    is_next_counted: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -36,7 +40,7 @@ struct LateRenewal {
 }
 
 impl Renewals {
-    /// Notices a new renewal of our lease, and remembers it if it was late although other agents reached ZooKeeper.
+    /// Remembers each renewal of our lease that is late although other agents reach ZooKeeper.
     pub(crate) fn observe(&mut self, ctx: &Context<'_>) {
         self.late.retain(|late| ctx.now.since(late.at) < MEMORY);
 
@@ -54,28 +58,59 @@ impl Renewals {
         self.epoch = term.lease.epoch;
 
         let is_new_renewal = self.last.as_ref().is_none_or(|last| last.until != term.lease.until);
-        if !is_new_renewal {
-            return;
+
+        // A lost lease counts before it is renewed, because that renewal would end an election.
+        if is_new_renewal || ctx.lease().is_none() {
+            self.count_if_late(ctx);
         }
 
-        let agents = ctx.view.snapshot.agents.iter();
-        let current = Renewal {
-            at: ctx.now,
-            until: term.lease.until,
-            versions: agents.map(|(name, agent)| (name.clone(), agent.version)).collect(),
-        };
-        let Some(previous) = self.last.replace(current) else {
+        if is_new_renewal {
+            let agents = ctx.view.snapshot.agents.iter();
+            self.last = Some(Renewal {
+                at: ctx.now,
+                until: term.lease.until,
+                versions: agents.map(|(name, agent)| (name.clone(), agent.version)).collect(),
+                is_next_counted: false,
+            });
+        }
+    }
+
+    /// Counts the renewal that follows the last one, if it is late through a fault of this host.
+    fn count_if_late(&mut self, ctx: &Context<'_>) {
+        let Some(previous) = self.last.as_mut().filter(|last| !last.is_next_counted) else {
             return;
         };
 
         let config = &ctx.view.config;
         let is_late = ctx.now.since(previous.at) > config.renew_interval + config.op_timeout;
-        if is_late && others_kept_reporting(ctx, &previous) {
+        if is_late && others_kept_reporting(ctx, previous) {
+            previous.is_next_counted = true;
             self.late.push(LateRenewal {
                 at: ctx.now,
                 was_lost: ctx.now + config.fencing_budget >= previous.until,
             });
         }
+    }
+
+    /// Lets a lost lease be renewed under this version of `topology`.
+    pub(crate) fn accept_topology(&mut self, version: i32) {
+        self.accepted_topology = Some(version);
+    }
+
+    /// Returns the version of `topology` that the next renewal must require, if any.
+    ///
+    /// A lease that is lost after a late renewal may be unstable. Renewing it would then end an election, only for this
+    /// primary to give up the role and cause another. Every election begins with a change of `topology`.
+    pub(crate) fn required_topology(&self, ctx: &Context<'_>) -> Option<i32> {
+        if self.late.is_empty() || ctx.lease().is_some() {
+            return None;
+        }
+
+        // No election is possible without a readable `topology`.
+        if ctx.view.snapshot.complete && ctx.topology().is_none() {
+            return None;
+        }
+        self.accepted_topology
     }
 
     /// Returns whether several recent renewals were late, and at least one of them so late that the lease stopped

@@ -88,6 +88,65 @@ pub(crate) fn scenarios(case: Add<'_>) {
     }
 }
 
+/// After `gaps`, the lease runs out, and the others begin an election. Returns the `topology` version from before it.
+fn lose_lease_after(gaps: &[Duration]) -> (World, i32) {
+    let mut world = renewed_after(gaps, 10);
+    let until = world.local_lease().until;
+    world.wait(T);
+    world.local_lease().until = until;
+    world.facts().super_read_only = true;
+    world.facts().read_only = true;
+    for agent in world.view.snapshot.agents.values_mut() {
+        agent.version += 10;
+        agent.first_seen = world.now;
+    }
+
+    let Node::Present(topology) = &mut world.view.snapshot.topology else {
+        panic!("the cluster is adopted")
+    };
+    let version = topology.version;
+    topology.version += 1;
+    topology.record.primary = None;
+    topology.record.reason = Reason::AgentLost;
+    (world, version)
+}
+
+#[test]
+fn an_unstable_primary_does_not_end_an_election_by_renewing() {
+    let (mut world, before_election) = lose_lease_after(&[T / 2]);
+
+    let mut unread = world.clone().with(|w| w.view.snapshot.complete = false);
+    assert_eq!(unread.step().required_topology, Some(before_election));
+
+    let decision = world.step();
+    assert_eq!(decision.rule, Rule::PrimaryUnstable);
+    assert_eq!(decision.required_topology, Some(before_election));
+}
+
+#[test]
+fn an_unstable_primary_without_a_successor_renews_during_an_election() {
+    let (mut world, before_election) = lose_lease_after(&[T / 2]);
+    world.agent("db3").io_stall = Some(IoStall::Disk);
+    assert_eq!(world.step().required_topology, Some(before_election + 1));
+}
+
+#[test]
+fn a_lease_that_is_lost_once_is_renewed_without_reading_first() {
+    let (mut world, _) = lose_lease_after(&[]);
+    world.view.snapshot.complete = false;
+    assert_eq!(world.step().required_topology, None);
+}
+
+#[test]
+fn an_unstable_primary_that_an_operator_made_read_only_keeps_its_role() {
+    let mut world = renewed_after(&[T / 2, T], 10);
+    world.facts().read_only = true;
+    world.facts().super_read_only = true;
+    world.topology().primary = None;
+    world.topology().reason = Reason::ManualReadOnly;
+    assert_ne!(world.step().rule, Rule::PrimaryUnstable);
+}
+
 #[test]
 fn an_asynchronous_primary_keeps_its_role_despite_an_unstable_lease() {
     let mut world = renewed_after(&[T / 2, T], 10).with(contained);

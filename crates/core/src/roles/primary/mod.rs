@@ -5,7 +5,7 @@ pub(crate) mod promotion;
 mod read_only;
 mod standby_leader;
 mod steady;
-mod step_down;
+pub(crate) mod step_down;
 mod writes;
 
 use crate::context::{Context, Term};

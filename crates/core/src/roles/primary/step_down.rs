@@ -37,14 +37,14 @@ pub(super) fn step(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) ->
 /// Gives up the role of a primary that keeps losing its lease, instead of enabling writes once more
 /// (`docs/internals/protocol.md#unstable-lease`).
 fn unstable_lease(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> Option<Outcome> {
-    if !local.eligibility.renewals.is_unstable() || local.switchover.is_disabling_writes() || ctx.standby().is_some() {
+    if !should_be_replaced(ctx, local, term) {
         return None;
     }
 
     // A primary that serves its clients is left alone.
     let server = &ctx.view.server;
-    let is_interrupted = server.fence.is_active() || ctx.facts()?.offline_mode || server.unacknowledged.is_some();
-    if !is_interrupted || !has_successor(ctx, local, &term.topology.record) {
+    let is_fenced_or_blocked = server.fence.is_active() || ctx.facts()?.offline_mode || server.unacknowledged.is_some();
+    if !is_fenced_or_blocked && !is_declared_lost(term) {
         return None;
     }
 
@@ -56,6 +56,25 @@ fn unstable_lease(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> Opti
         ));
     }
     release(ctx, term, Reason::UnstableLease, format!("{why}; giving up the role"))
+}
+
+/// Returns whether an election has begun that this primary must not end by renewing its lease.
+pub(crate) fn yields_to_election(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> bool {
+    is_declared_lost(term) && should_be_replaced(ctx, local, term)
+}
+
+/// Returns whether another agent has published the loss of this primary, which begins an election.
+fn is_declared_lost(term: Term<'_>) -> bool {
+    let topology = &term.topology.record;
+    topology.primary.is_none() && topology.reason == Reason::AgentLost
+}
+
+/// Returns whether the lease is unstable, and another server can take over.
+fn should_be_replaced(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> bool {
+    if !local.eligibility.renewals.is_unstable() || local.switchover.is_disabling_writes() || ctx.standby().is_some() {
+        return false;
+    }
+    has_successor(ctx, local, &term.topology.record)
 }
 
 /// Returns whether another server would be promoted at once, and would have enough replicas without this one.
