@@ -317,7 +317,10 @@ pub(crate) fn describe_primary(ctx: &Context<'_>) -> Option<Message> {
 
     if ctx.is_detached() {
         let text = "the GTID history was reset (RESET BINARY LOGS AND GTIDS), so no replica can acknowledge";
-        let hint = "run 'mysql-ha-agent fence' here to fail over without loss, then 'rejoin --clone' and 'unfence'";
+        let hint = format!(
+            "run 'mysql-ha-agent fence' on {} to fail over without loss, then 'rejoin --clone' and 'unfence' there",
+            ctx.me()
+        );
         return Some(Message::new(text).with_hint(hint));
     }
 
@@ -432,7 +435,8 @@ pub(crate) fn on_replica(ctx: &Context<'_>) -> Option<Outcome> {
         let why = Message::new(
             "not replicating: this data is older than 'standby follow --keep-data', which has reset the GTIDs",
         );
-        return Some(refuse(why.with_hint("run 'mysql-ha-agent rejoin --clone' here")));
+        let hint = format!("run 'mysql-ha-agent rejoin --clone' on {}", ctx.me());
+        return Some(refuse(why.with_hint(hint)));
     }
     if !ctx.is_detached() {
         return None;

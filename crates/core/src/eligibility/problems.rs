@@ -56,15 +56,17 @@ fn replaced_accounts() -> Message {
         .with_hint("run 'mysql-ha-agent init' there before any clone")
 }
 
-/// Describes a detached server ([`crate::durability::history`]).
-fn detached() -> Message {
+/// Describes the detached server `name` ([`crate::durability::history`]).
+fn detached(name: &str) -> Message {
     Message::new(
         "this server's GTIDs no longer match the cluster's data: the GTID history was reset (RESET \
          BINARY LOGS AND GTIDS) here or on the primary, transactions were skipped here (gtid_next, \
          gtid_purged), a dump was loaded into the primary without logging, the primary's binary log \
          failed, or 'restore' or 'standby follow' gave up this data",
     )
-    .with_hint("run 'mysql-ha-agent rejoin --clone' here (docs/guides/recovery.md#reset-or-failed-binary-logs)")
+    .with_hint(format!(
+        "run 'mysql-ha-agent rejoin --clone' on {name} (docs/guides/recovery.md#reset-or-failed-binary-logs)"
+    ))
 }
 
 /// Describes the local server, which is detached.
@@ -74,9 +76,12 @@ pub(crate) fn describe_detached(ctx: &Context<'_>) -> Message {
         && topology.record.discarded.contains(&member.server_uuid)
     {
         return Message::new("the cluster has gone back in time, and the members are cloned one after another")
-            .with_hint("if none is cloning, run 'mysql-ha-agent rejoin --clone' here");
+            .with_hint(format!(
+                "if none is cloning, run 'mysql-ha-agent rejoin --clone' on {}",
+                ctx.me()
+            ));
     }
-    detached()
+    detached(ctx.me())
 }
 
 /// What the eligibility of the local server depends on, besides its latest reading.

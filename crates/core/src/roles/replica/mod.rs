@@ -76,7 +76,7 @@ pub(crate) fn step(
 
 /// Returns what a replica does in `phase`.
 fn run_phase(server: Available<'_>, replica: &mut Replica, local: &mut LocalState, phase: Phase<'_>) -> Ruling {
-    let Available { ctx, upstream, .. } = server;
+    let ctx = server.ctx;
 
     match phase {
         // A server that is leaving the sync set stops acknowledging, whatever holds it afterwards.
@@ -94,7 +94,7 @@ fn run_phase(server: Available<'_>, replica: &mut Replica, local: &mut LocalStat
         Phase::NonMember => rejoining::report_non_member(server).by(Rule::NonMember),
         Phase::Diverged => diverged::report(server, replica, local).by(Rule::Diverged),
         Phase::Comparing(outcome) => outcome.by(Rule::CompareGtids),
-        Phase::AwaitingRejoin => rejoining::await_request(upstream).by(Rule::AwaitRejoin),
+        Phase::AwaitingRejoin => rejoining::await_request(ctx).by(Rule::AwaitRejoin),
         Phase::AwaitingBackup(text) => repair::await_backup(server, replica, text).by(Rule::RepairReplication),
 
         // The agent starts both threads on the right source.

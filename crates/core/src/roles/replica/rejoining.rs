@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use super::available::Available;
-use super::cascade::Upstream;
 use super::state::Replica;
 use super::{errors, source};
 use crate::context::Context;
@@ -246,8 +245,8 @@ pub(super) fn needs_request(server: Available<'_>, replica: &Replica, local: &Lo
     !has_replicated && !has_running_thread && !has_switched_over
 }
 
-pub(super) fn await_request(upstream: &Upstream<'_>) -> Outcome {
-    let hint = format!("run 'mysql-ha-agent rejoin' to replicate from {}", upstream.name);
+pub(super) fn await_request(ctx: &Context<'_>) -> Outcome {
+    let hint = format!("run 'mysql-ha-agent rejoin' on {}", ctx.me());
     let text = Message::new("replication is stopped and rejoin.policy is manual").with_hint(hint);
     Outcome::wait(Role::Replica, Reason::WaitingForRejoin, text)
 }
