@@ -239,16 +239,15 @@ pub(crate) fn missing_rows(ctx: &Context<'_>, state: &Eligibility) -> Option<Mes
     }
 
     if flushing::was_interrupted(ctx) {
-        let unflushed =
-            Message::new("data may be missing because the host restarted while it applied a backlog without flushing")
-                .with_hint(
-                    "run 'mysql-ha-agent rejoin --clone' (without a primary, see \
-                     docs/reference/readiness.md#backlogs)",
-                );
-        return Some(unflushed);
+        let problem = "data may be missing because the host restarted while it applied a backlog without flushing";
+        let hint = format!(
+            "run 'mysql-ha-agent rejoin --clone' on {} (without a primary, see docs/reference/readiness.md#backlogs)",
+            ctx.me()
+        );
+        return Some(Message::new(problem).with_hint(hint));
     }
 
-    state.skips.describe()
+    state.skips.describe(ctx.me())
 }
 
 /// Describes filters that may have dropped data, including past replication filters ([`crate::model::filtered`]).
@@ -270,8 +269,11 @@ fn filtered_data(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Message> {
     if !active.is_empty() {
         let list = active.into_iter().collect::<Vec<_>>().join(", ");
         let problem = format!("data may be missing because of replication or binlog filters ({list})");
-        let hint = "remove the filters (CHANGE REPLICATION FILTER and my.cnf), then run 'rejoin --clone', or \
-                    restore a backup and run 'rejoin --data-complete'";
+        let hint = format!(
+            "remove the filters (CHANGE REPLICATION FILTER and my.cnf), then run 'rejoin --clone', or restore a \
+             backup and run 'rejoin --data-complete', on {}",
+            ctx.me()
+        );
         return Some(Message::new(problem).with_hint(hint));
     }
 
@@ -283,7 +285,10 @@ fn filtered_data(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Message> {
             "data may be missing because of an earlier replication filter ({})",
             past.filters
         );
-        let hint = "run 'rejoin --clone', or 'rejoin --data-complete' if the data is known to be complete";
+        let hint = format!(
+            "run 'rejoin --clone' on {}, or 'rejoin --data-complete' if its data is known to be complete",
+            ctx.me()
+        );
         return Some(Message::new(problem).with_hint(hint));
     }
     None

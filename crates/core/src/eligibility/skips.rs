@@ -58,8 +58,8 @@ impl Skips {
         }
     }
 
-    /// Describes the transactions that replication has skipped, if any.
-    pub(crate) fn describe(&self) -> Option<Message> {
+    /// Describes the transactions that replication has skipped, if any. `name` is this member's name.
+    pub(crate) fn describe(&self, name: &str) -> Option<Message> {
         const SHOWN_INTERVALS: usize = 3;
 
         if self.skipped.is_empty() {
@@ -71,8 +71,10 @@ impl Skips {
             plural(self.skipped.count(), "transaction"),
             self.skipped.first_intervals(SHOWN_INTERVALS)
         );
-        let hint = "run 'mysql-ha-agent rejoin --clone', or restore a backup with a server_id that this cluster \
-                    has never used";
+        let hint = format!(
+            "run 'mysql-ha-agent rejoin --clone' on {name}, or restore a backup with a server_id that this cluster \
+             has never used"
+        );
         Some(Message::new(problem).with_hint(hint))
     }
 

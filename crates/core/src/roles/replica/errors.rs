@@ -15,7 +15,7 @@ use crate::retry;
 /// configuration may have a newer password than the channel.
 pub(super) fn report(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<'_>) -> Option<Outcome> {
     let channel = ctx.channel()?;
-    let mut text = describe(channel, upstream)?;
+    let mut text = describe(ctx, channel, upstream)?;
 
     let durability = &ctx.topology()?.record.durability;
     if channel.io != IoThread::Yes && durability.is_locked_at(ctx.me(), upstream.name) {
@@ -50,10 +50,11 @@ fn waits_needlessly(ctx: &Context<'_>, channel: &Channel, upstream: &Upstream<'_
 }
 
 /// Describes a data conflict, purged binlog or connection error on this channel.
-pub(super) fn describe(channel: &Channel, upstream: &Upstream<'_>) -> Option<Message> {
+pub(super) fn describe(ctx: &Context<'_>, channel: &Channel, upstream: &Upstream<'_>) -> Option<Message> {
     if has_data_conflict(channel) && channel.worker_table_dropped {
         let text = format!("the applier stopped: {}", channel.sql_error);
-        return Some(Message::new(text).with_hint("run 'mysql-ha-agent rejoin --clone'"));
+        let hint = format!("run 'mysql-ha-agent rejoin --clone' on {}", ctx.me());
+        return Some(Message::new(text).with_hint(hint));
     }
     if has_data_conflict(channel) {
         let text = format!(
@@ -64,7 +65,7 @@ pub(super) fn describe(channel: &Channel, upstream: &Upstream<'_>) -> Option<Mes
         return Some(Message::new(text).with_hint(hint));
     }
 
-    if let Some(text) = describe_purged(channel) {
+    if let Some(text) = describe_purged(ctx, channel) {
         return Some(text);
     }
 
@@ -87,7 +88,7 @@ pub(super) fn describe(channel: &Channel, upstream: &Upstream<'_>) -> Option<Mes
 }
 
 /// Returns a message if the primary has purged binlogs that this server needs.
-pub(super) fn describe_purged(channel: &Channel) -> Option<Message> {
+pub(super) fn describe_purged(ctx: &Context<'_>, channel: &Channel) -> Option<Message> {
     if !channel.is_purged() {
         return None;
     }
@@ -96,5 +97,9 @@ pub(super) fn describe_purged(channel: &Channel) -> Option<Message> {
         "the primary has purged binlogs that this server needs: {}",
         channel.io_error
     );
-    Some(Message::new(text).with_hint("run 'mysql-ha-agent rejoin --clone', or restore a backup"))
+    let hint = format!(
+        "run 'mysql-ha-agent rejoin --clone' on {}, or restore a backup",
+        ctx.me()
+    );
+    Some(Message::new(text).with_hint(hint))
 }

@@ -117,7 +117,9 @@ pub(super) fn rejoin(
     }
 
     let asked = *replica.rejoining.get_or_insert(ctx.now);
-    if let Some(why) = server.upstream_channel().and_then(errors::describe_purged) {
+    if let Some(channel) = server.upstream_channel()
+        && let Some(why) = errors::describe_purged(ctx, channel)
+    {
         return clone::finish(&request.operation, Reason::Diverged, why);
     }
     if request.data_complete
@@ -154,7 +156,10 @@ fn remaining_filters(server: Available<'_>, asked: Moment) -> Option<Message> {
         return None;
     }
 
-    let hint = "remove the filters, then run 'mysql-ha-agent rejoin --data-complete'";
+    let hint = format!(
+        "remove the filters, then run 'mysql-ha-agent rejoin --data-complete' on {}",
+        server.ctx.me()
+    );
     Some(Message::new(format!("replication filters are still set ({filters})")).with_hint(hint))
 }
 
@@ -162,12 +167,15 @@ fn remaining_filters(server: Available<'_>, asked: Moment) -> Option<Message> {
 fn divergence(server: Available<'_>, local: &LocalState) -> Option<Message> {
     let errant = &server.ctx.view.server.errant;
     if errant.is_empty() {
-        return local.eligibility.skips.describe();
+        return local.eligibility.skips.describe(server.ctx.me());
     }
 
     let errant = describe_errant(errant);
     let name = &server.upstream.primary.name;
-    let hint = "run 'mysql-ha-agent rejoin --clone' to discard this server's data and rebuild it";
+    let hint = format!(
+        "run 'mysql-ha-agent rejoin --clone' on {} to discard its data and rebuild it",
+        server.ctx.me()
+    );
     Some(Message::new(format!("this server stays read-only: {errant} not on {name}")).with_hint(hint))
 }
 
@@ -192,7 +200,7 @@ fn keep_connecting(server: Available<'_>, replica: &mut Replica, request: &Rejoi
         Some(Err(failure)) => Some(failure.why.clone()),
         Some(Ok(_)) => server
             .upstream_channel()
-            .and_then(|channel| errors::describe(channel, upstream)),
+            .and_then(|channel| errors::describe(ctx, channel, upstream)),
         // Thread errors from before the change refer to the previous source.
         None => None,
     };
