@@ -51,7 +51,7 @@ const BLOCKED_AGAIN_POLL: Duration = Duration::from_millis(200);
 impl Control {
     /// Executes one action. If a failover waits for the action, also kills the clients whose locks hold it up.
     pub async fn execute(&mut self, action: &MysqlAction) -> Result<ActionResult, ControlError> {
-        // A statement may also be queued behind another session's STOP REPLICA, which waits for a blocked applier.
+        // Any statement can be held up, because it may queue behind a STOP REPLICA that waits for a blocked applier.
         let watchdog = lock_waits::keep_unblocked(self.conn.target().clone(), self.conn.id());
         tokio::select! {
             result = self.perform(action) => result,

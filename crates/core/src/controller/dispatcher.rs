@@ -175,6 +175,7 @@ impl Dispatcher {
     }
 
     /// Turns actions into commands. Drops each action whose executor is busy, or is taken by an earlier action.
+    /// If a failover needs the dropped action, interrupts the running one.
     fn assign_to_executors(&self, ctx: &Context<'_>, actions: &[Action], mut busy: Busy) -> Assignment {
         let mut assignment = Assignment::default();
 
