@@ -200,7 +200,9 @@ fn fence_writable_server(ctx: &Context<'_>) -> Outcome {
     }
 
     if let Some(lease) = &ctx.view.lease {
+        // An inherited lease has no epoch.
         if let Some(topology) = ctx.topology()
+            && !lease.inherited
             && lease.epoch != topology.record.epoch
         {
             let why = format!(
