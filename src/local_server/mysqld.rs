@@ -128,67 +128,101 @@ fn last_writable_pid(config: &Config) -> Option<i32> {
 }
 
 /// Returns a channel that holds the mysqld process, and is updated after each restart. Must run within tokio.
+///
+/// A running mysqld is in the channel when this returns. Otherwise the first probe could get the placeholder of
+/// [`current_incarnation`], and its reading would look like that of a restarted mysqld.
 pub(crate) fn watch_process(config: &Config) -> MysqldWatch {
-    let (sender, receiver) = watch::channel(None);
-    let socket = config.mysql.socket.clone();
-    tokio::spawn(track_process(socket, config.fencing.mysqld_pid_file.clone(), sender));
-    receiver
+    ProcessTracker::start(config.mysql.socket.clone(), config.fencing.mysqld_pid_file.clone())
 }
 
-/// Finds mysqld, publishes it on `sender`, waits for its exit, and starts over. Ends only if neither path is given.
-async fn track_process(socket: Option<PathBuf>, pid_file: Option<PathBuf>, sender: watch::Sender<Option<Arc<Mysqld>>>) {
-    let mut logged_waiting = false;
-    loop {
-        let Some(lookup) = Mysqld::find(socket.as_deref(), pid_file.as_deref()) else {
-            let warning = Message::new("cannot watch the mysqld process over TCP; only probes will detect an exit")
-                .with_hint("set fencing.mysqld_pid_file");
-            warn!(event = "mysqld_unknown", "{warning}");
-            return;
+/// Keeps a [`MysqldWatch`] up to date.
+struct ProcessTracker {
+    socket: Option<PathBuf>,
+    pid_file: Option<PathBuf>,
+    sender: watch::Sender<Option<Arc<Mysqld>>>,
+}
+
+impl ProcessTracker {
+    /// Looks for mysqld once, and then continues in the background.
+    fn start(socket: Option<PathBuf>, pid_file: Option<PathBuf>) -> MysqldWatch {
+        let (sender, receiver) = watch::channel(None);
+        let tracker = Self {
+            socket,
+            pid_file,
+            sender,
         };
 
-        match lookup {
-            Ok(mysqld) => {
-                logged_waiting = false;
-                let pid = mysqld.pid();
-                info!(event = "mysqld_found", pid, "watching the mysqld process");
+        let first_lookup = tracker.find_and_publish();
+        tokio::spawn(tracker.run(first_lookup));
+        receiver
+    }
 
-                // The process stays published until it is replaced, so that other tasks see its exit.
-                let mysqld = Arc::new(mysqld);
-                sender.send_replace(Some(mysqld.clone()));
+    /// Looks for mysqld, and publishes it if it is found. Returns `None` if neither path is given.
+    fn find_and_publish(&self) -> Option<Result<Arc<Mysqld>, FindError>> {
+        let lookup = self.find()?.map(Arc::new);
+        if let Ok(mysqld) = &lookup {
+            info!(
+                event = "mysqld_found",
+                pid = mysqld.pid(),
+                "watching the mysqld process"
+            );
+            // The process stays published until it is replaced, so that other tasks see its exit.
+            self.sender.send_replace(Some(mysqld.clone()));
+        }
+        Some(lookup)
+    }
 
-                tokio::select! {
-                    () = mysqld.exited() => log_exit(pid, pid_file.as_deref().or(socket.as_deref())).await,
-                    () = replaced_during_core_dump(&mysqld, socket.as_deref(), pid_file.as_deref()) => {}
+    fn find(&self) -> Option<Result<Mysqld, FindError>> {
+        Mysqld::find(self.socket.as_deref(), self.pid_file.as_deref())
+    }
+
+    /// Waits for the exit of each mysqld, and looks for the next. Ends only if neither path is given.
+    async fn run(self, mut lookup: Option<Result<Arc<Mysqld>, FindError>>) {
+        let mut logged_waiting = false;
+        while let Some(result) = lookup {
+            match result {
+                Ok(mysqld) => {
+                    logged_waiting = false;
+                    let pid_file_or_socket = self.pid_file.as_deref().or(self.socket.as_deref());
+                    tokio::select! {
+                        () = mysqld.exited() => log_exit(mysqld.pid(), pid_file_or_socket).await,
+                        () = self.replaced_during_core_dump(&mysqld) => {}
+                    }
+                }
+                Err(error) => {
+                    if !logged_waiting {
+                        logged_waiting = true;
+                        info!(event = "mysqld_unknown", %error, "waiting for the mysqld process");
+                    }
+
+                    // Another process owns the socket, perhaps permanently. mysqld counts each attempt as an aborted
+                    // connection.
+                    if matches!(error, FindError::Unidentified { .. }) {
+                        sleep(UNIDENTIFIED_DELAY).await;
+                    }
                 }
             }
-            Err(error) => {
-                if !logged_waiting {
-                    logged_waiting = true;
-                    info!(event = "mysqld_unknown", %error, "waiting for the mysqld process");
-                }
 
-                // Another process owns the socket, perhaps permanently. mysqld counts each attempt as an aborted
-                // connection.
-                if matches!(error, FindError::Unidentified { .. }) {
-                    sleep(UNIDENTIFIED_DELAY).await;
-                }
-            }
+            sleep(POLL_INTERVAL).await;
+            lookup = self.find_and_publish();
         }
 
-        sleep(POLL_INTERVAL).await;
+        let warning = Message::new("cannot watch the mysqld process over TCP; only probes will detect an exit")
+            .with_hint("set fencing.mysqld_pid_file");
+        warn!(event = "mysqld_unknown", "{warning}");
     }
-}
 
-/// Waits until another mysqld has taken the place of `old` while that dumps core. A dump can hang for good.
-async fn replaced_during_core_dump(old: &Mysqld, socket: Option<&Path>, pid_file: Option<&Path>) {
-    loop {
-        sleep(REPLACEMENT_INTERVAL).await;
+    /// Waits until another mysqld has taken the place of `old` while that dumps core. A dump can hang for good.
+    async fn replaced_during_core_dump(&self, old: &Mysqld) {
+        loop {
+            sleep(REPLACEMENT_INTERVAL).await;
 
-        if old.is_dumping_core()
-            && let Some(Ok(found)) = Mysqld::find(socket, pid_file)
-            && found.process_id() != old.process_id()
-        {
-            return;
+            if old.is_dumping_core()
+                && let Some(Ok(found)) = self.find()
+                && found.process_id() != old.process_id()
+            {
+                return;
+            }
         }
     }
 }
@@ -207,6 +241,21 @@ async fn log_exit(pid: i32, pid_file_or_socket: Option<&Path>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The test's runtime has one thread, so no spawned task has run when the incarnation is read.
+    #[tokio::test]
+    async fn a_running_process_is_known_before_any_other_task_runs() {
+        let dir = tempfile::tempdir().unwrap();
+        let [socket, pid_file] = ["socket", "pid"].map(|name| dir.path().join(name));
+        let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
+        std::fs::write(&pid_file, format!("{}\n", std::process::id())).unwrap();
+
+        let mysqld = ProcessTracker::start(Some(socket), Some(pid_file));
+
+        let incarnation = current_incarnation(&mysqld, "boot");
+        assert!(!incarnation.ends_with(UNKNOWN), "{incarnation}");
+        assert!(mysqld.has_changed().unwrap(), "the probe loop waits for this change");
+    }
 
     #[tokio::test]
     async fn finds_a_socket_that_appears_at_another_path() {
