@@ -2,6 +2,7 @@
 
 use super::problems;
 use crate::model::gtid::GtidSet;
+use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, DurabilityMode, IneligibleKind, MemberState, Topology};
 use crate::model::remote::RemoteServer;
 use crate::model::snapshot::ClusterSnapshot;
@@ -81,7 +82,9 @@ fn assess(cluster: &ClusterSnapshot, topology: &Topology, name: &str) -> Option<
         return Some(Voter::Unsuitable);
     }
 
-    let is_out_of_service = agent.manually_fenced || cluster.maintenance_of(name).is_some();
+    // A standby must leave a replica before its clone starts. Afterwards, its agent cannot check what it has passed on.
+    let awaits_clone = agent.reason == Reason::Rebuilding;
+    let is_out_of_service = awaits_clone || agent.manually_fenced || cluster.maintenance_of(name).is_some();
     let has_other_data = !server.errant.is_empty() || server.server_uuid != member.server_uuid;
     if is_out_of_service || has_other_data {
         return Some(Voter::Unavailable);

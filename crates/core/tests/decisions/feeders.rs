@@ -8,6 +8,7 @@ use mysql_ha_core::model::action::{Action, MysqlAction, MysqlKind, Op, Record};
 use mysql_ha_core::model::facts::IoThread;
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::link::{Link, Remote};
+use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{
     AgentRecord, DivergenceRecord, Ineligibility, IneligibleKind, MemberState, Topology,
 };
@@ -152,7 +153,7 @@ fn replace_db8(world: &mut World) {
 type Change = fn(&mut World);
 
 /// What disqualifies db8, and whether it casts doubt on what db8 has passed on.
-const DISQUALIFICATIONS: [(Change, bool); 8] = [
+const DISQUALIFICATIONS: [(Change, bool); 9] = [
     // All members have this filter, so it does not keep db8 from a promotion.
     (
         |w| db8(w).server.as_mut().unwrap().filters = vec!["REPLICATE_IGNORE_DB=app".into()],
@@ -178,6 +179,7 @@ const DISQUALIFICATIONS: [(Change, bool); 8] = [
     ),
     (|w| report(db8(w), IneligibleKind::SourceDelay), false),
     (|w| db8(w).manually_fenced = true, false),
+    (|w| db8(w).reason = Reason::Rebuilding, false),
     (|w| db8(w).server.as_mut().unwrap().healthy = false, false),
 ];
 
