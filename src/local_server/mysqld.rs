@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use mysql_ha_core::model::facts::UNKNOWN_PROCESS;
 use mysql_ha_core::model::message::Message;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -11,7 +12,6 @@ use tracing::{info, warn};
 
 use super::target::own_target;
 use crate::config::Config;
-use crate::mysql::facts::UNKNOWN;
 use crate::mysql::fencing::fence::Fence;
 use crate::os::clock;
 use crate::os::mysqld::process::{FindError, Mysqld, running_pid};
@@ -43,7 +43,7 @@ pub(crate) fn fence(config: &Config, mysqld: MysqldWatch) -> Fence {
 pub(crate) fn current_incarnation(mysqld: &MysqldWatch, boot_id: &str) -> String {
     match mysqld.borrow().as_ref() {
         Some(process) => process.incarnation(boot_id),
-        None => format!("{boot_id}{UNKNOWN}"),
+        None => format!("{boot_id}{UNKNOWN_PROCESS}"),
     }
 }
 
@@ -253,7 +253,7 @@ mod tests {
         let mysqld = ProcessTracker::start(Some(socket), Some(pid_file));
 
         let incarnation = current_incarnation(&mysqld, "boot");
-        assert!(!incarnation.ends_with(UNKNOWN), "{incarnation}");
+        assert!(!incarnation.ends_with(UNKNOWN_PROCESS), "{incarnation}");
         assert!(mysqld.has_changed().unwrap(), "the probe loop waits for this change");
     }
 

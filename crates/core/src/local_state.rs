@@ -25,7 +25,6 @@ use super::standby::lag::SourceSamples;
 use super::standby::witness::{SavedGrace, Witness};
 use super::switchover::Switchover;
 use crate::model::action::Demotion;
-use crate::model::facts::ServerFacts;
 use crate::model::link::Link;
 use crate::model::time::Moment;
 
@@ -186,10 +185,12 @@ impl LocalState {
             .is_some_and(|facts| facts.incarnation != *writable_incarnation)
     }
 
-    /// Returns whether we enabled writes in this mysqld process and no fence has completed since. Commits may then
-    /// still succeed, even if `super_read_only` reads ON.
+    /// Returns whether we may have enabled writes in this mysqld process, and no fence has completed since. Commits may
+    /// then still succeed, even if `super_read_only` reads ON.
     pub(crate) fn may_still_commit(&self, ctx: &Context<'_>) -> bool {
-        let is_same_incarnation = |facts: &ServerFacts| self.writable_incarnation.as_ref() == Some(&facts.incarnation);
-        ctx.facts().is_some_and(is_same_incarnation) && !ctx.view.server.fence.is_complete()
+        let (Some(facts), Some(writable_incarnation)) = (ctx.facts(), &self.writable_incarnation) else {
+            return false;
+        };
+        facts.may_be_from(writable_incarnation) && !ctx.view.server.fence.is_complete()
     }
 }

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use mysql_ha_core::eligibility::filters::heartbeat_not_logged;
 use mysql_ha_core::health::write_progress::LogBytes;
-use mysql_ha_core::model::facts::{DumpThread, SemiSync, ServerFacts, ServerFiles};
+use mysql_ha_core::model::facts::{DumpThread, SemiSync, ServerFacts, ServerFiles, UNKNOWN_PROCESS};
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::message::Message;
 
@@ -67,8 +67,6 @@ const NO_CHANNELS: &str = "@@global.performance_schema \
 const OWN_GTIDS: &str = "GTID_SUBTRACT(@@global.gtid_executed, \
      GTID_SUBTRACT(@@global.gtid_executed, CONCAT(@@server_uuid, ':1-9223372036854775806'))) AS executed";
 
-/// Suffix of the incarnation when mysqld's process is unknown, as over TCP.
-pub(crate) const UNKNOWN: &str = "/unknown";
 const UPTIME: &str =
     "SELECT VARIABLE_VALUE AS uptime FROM performance_schema.global_status WHERE VARIABLE_NAME = 'Uptime'";
 
@@ -529,7 +527,7 @@ async fn uptime_of_unknown_process(
     incarnation: &str,
     limit: Duration,
 ) -> Result<Option<Duration>, MysqlError> {
-    if !incarnation.ends_with(UNKNOWN) {
+    if !incarnation.ends_with(UNKNOWN_PROCESS) {
         return Ok(None);
     }
 

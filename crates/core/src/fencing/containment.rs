@@ -24,8 +24,8 @@ pub enum IfBlocked {
     Kill,
 }
 
-/// Returns how far a fence for `reason` goes. `may_still_commit` says that this agent enabled writes in the running
-/// mysqld, and that no fence has completed since.
+/// Returns how far a fence for `reason` goes. `may_still_commit` says that this agent may have enabled writes in the
+/// running mysqld, and that no fence has completed since.
 pub(crate) fn if_blocked(ctx: &Context<'_>, may_still_commit: bool, reason: Reason) -> IfBlocked {
     // These fences make way for another server, and the release needs this one to be read-only or dead.
     let gives_up_role = matches!(

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::gtid::GtidSet;
 use super::message::Message;
 
+/// Follows the boot id in [`ServerFacts::incarnation`] if mysqld's process is unknown, as over TCP.
+pub const UNKNOWN_PROCESS: &str = "/unknown";
+
 /// The result of one complete probe of the local server.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ServerFacts {
@@ -81,6 +84,14 @@ pub struct ServerFacts {
 }
 
 impl ServerFacts {
+    /// Returns whether this reading may come from the mysqld process `incarnation`. An unknown process may be any
+    /// process of its boot.
+    pub(crate) fn may_be_from(&self, incarnation: &str) -> bool {
+        self.incarnation == incarnation
+            || is_unknown_in_same_boot(&self.incarnation, incarnation)
+            || is_unknown_in_same_boot(incarnation, &self.incarnation)
+    }
+
     /// Returns the incarnation within which this server keeps what it has received
     /// (`docs/internals/hazards.md#7-relay-log-loss`).
     ///
@@ -140,6 +151,16 @@ impl ServerFacts {
 
         Some(heartbeat_age + age)
     }
+}
+
+/// Returns whether `incarnation` is that of an unknown process, in the same boot as `other`.
+fn is_unknown_in_same_boot(incarnation: &str, other: &str) -> bool {
+    let Some(boot_id) = incarnation.strip_suffix(UNKNOWN_PROCESS) else {
+        return false;
+    };
+    other
+        .split_once('/')
+        .is_some_and(|(other_boot_id, _)| other_boot_id == boot_id)
 }
 
 /// A replication channel as `SHOW REPLICA STATUS` gives it.

@@ -124,17 +124,19 @@ pub(crate) fn scenarios(case: Add<'_>) {
     );
 }
 
+/// Returns how far the first fence of a restarted agent goes.
+fn how_far(world: World) -> IfBlocked {
+    let mut dispatcher = Dispatcher::restore(world.controller.persisted(), None);
+    let mut view = world.view;
+    view.server.fence.set_contained(None, NOW);
+    match dispatcher.step(&view, Busy::default(), NOW).commands[..] {
+        [Command::Fence(_, if_blocked)] => if_blocked,
+        ref other => panic!("{other:?}"),
+    }
+}
+
 #[test]
 fn a_server_is_killed_only_if_it_cannot_resume() {
-    let how_far = |world: World| {
-        let mut dispatcher = Dispatcher::restore(world.controller.persisted(), None);
-        let mut view = world.view;
-        view.server.fence.set_contained(None, NOW);
-        match dispatcher.step(&view, Busy::default(), NOW).commands[..] {
-            [Command::Fence(_, if_blocked)] => if_blocked,
-            ref other => panic!("{other:?}"),
-        }
-    };
     assert_eq!(how_far(contained()), IfBlocked::Contain);
     assert_eq!(how_far(contained().with(disconnected)), IfBlocked::Contain);
     assert_eq!(how_far(contained().with(replaced)), IfBlocked::Kill);
@@ -150,6 +152,29 @@ fn a_server_is_killed_only_if_it_cannot_resume() {
         how_far(primary().with(|w| w.view.server.manually_fenced = true)),
         IfBlocked::Kill
     );
+}
+
+#[test]
+fn an_unidentified_process_does_not_count_as_a_restart() {
+    for (made_writable, running, expected) in [
+        ("db1/1", "db1/unknown", IfBlocked::Contain),
+        ("db1/unknown", "db1/1", IfBlocked::Contain),
+        ("db1/1", "next-boot/unknown", IfBlocked::Kill),
+        ("db1/unknown", "next-boot/1", IfBlocked::Kill),
+    ] {
+        let mut world = contained();
+        world.restart_with(|files| files.writable_incarnation = Some(made_writable.into()));
+        world.facts().incarnation = running.into();
+
+        assert_eq!(how_far(world), expected, "{made_writable}, then {running}");
+    }
+}
+
+#[test]
+fn an_unidentified_process_resumes() {
+    let mut world = contained().with(|w| w.facts().incarnation = "db1/unknown".into());
+
+    assert_eq!(world.step().rule, Rule::ResumeAfterFailsafe);
 }
 
 #[test]
