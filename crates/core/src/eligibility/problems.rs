@@ -270,9 +270,9 @@ fn filtered_data(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Message> {
         let list = active.into_iter().collect::<Vec<_>>().join(", ");
         let problem = format!("data may be missing because of replication or binlog filters ({list})");
         let hint = format!(
-            "remove the filters (CHANGE REPLICATION FILTER and my.cnf), then run 'rejoin --clone', or restore a \
-             backup and run 'rejoin --data-complete', on {}",
-            ctx.me()
+            "remove the filters (CHANGE REPLICATION FILTER and my.cnf), then run 'rejoin --clone' on {name}, or \
+             restore a backup and run 'rejoin --data-complete' on {name}",
+            name = ctx.me()
         );
         return Some(Message::new(problem).with_hint(hint));
     }

@@ -328,8 +328,9 @@ fn handle_exhausted_attempts(ctx: &Context<'_>, failed: &FailedClone<'_>) -> Opt
     };
     let text = Message::new(format!("gave up, and this server's data is gone{tries}")).and(failed.message.clone());
     let hint = format!(
-        "fix the cause and run 'rejoin --clone' on {}, or restore a backup and run 'rejoin --data-complete'",
-        ctx.me()
+        "fix the cause and run 'rejoin --clone' on {name}, or restore a backup and run 'rejoin --data-complete' \
+         on {name}",
+        name = ctx.me()
     );
     Some(await_operator(ctx, failed.since, text.with_hint(hint)))
 }

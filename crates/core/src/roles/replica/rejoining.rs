@@ -173,7 +173,7 @@ fn divergence(server: Available<'_>, local: &LocalState) -> Option<Message> {
     let errant = describe_errant(errant);
     let name = &server.upstream.primary.name;
     let hint = format!(
-        "run 'mysql-ha-agent rejoin --clone' on {} to discard its data and rebuild it",
+        "run 'mysql-ha-agent rejoin --clone' on {}, which erases and rebuilds that server",
         server.ctx.me()
     );
     Some(Message::new(format!("this server stays read-only: {errant} not on {name}")).with_hint(hint))
