@@ -356,12 +356,13 @@ async fn load_into_the_primary(sandbox: &support::Sandbox, gtids: &str) {
             .contains("a dump has replaced the accounts")
     };
     let status = await_status(&cluster, db1, "the accounts are reported", names_the_cause).await;
+    assert_eq!(status["healthy"], false, "{status}");
+
+    // A separate check finds the dump's data, and may run later.
+    let blocks_failover = |status: &Value| names_the_cause(status) && status["failover"]["ready"] == false;
+    await_status(&cluster, db1, "failover is not ready", blocks_failover).await;
     println!("{}", cluster.subcommand("db1", &["status"]).await.stdout);
-    assert_eq!(
-        [&status["healthy"], &status["failover"]["ready"]],
-        [false, false],
-        "{status}"
-    );
+
     let early = command(&cluster, cluster.host("db2"), "rejoin --clone")
         .await
         .expect_code(5);
