@@ -9,6 +9,7 @@ use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, renewed, says}
 use support::{Cluster, Host, Kind, next_heartbeat, run, wait_for, wait_until_settled};
 use tokio::task::JoinHandle;
 
+use super::replicas::purge_binary_logs;
 use super::restores::shell;
 use super::rewinds::{beyond, nothing_beyond};
 
@@ -175,6 +176,32 @@ fn a_diverged_old_primary_is_rebuilt_manually() {
             std::fs::read_to_string(db1.config().with_file_name("state/member.json")).expect("the member file exists");
         assert!(marker.contains(&uuid), "the guard would ignore this server: {marker}");
         bed.end().await;
+    });
+}
+
+/// The old primary's mysqld keeps running, and has never replicated since it was writable.
+#[test]
+#[ignore = "needs servers"]
+fn an_old_primary_that_needs_purged_logs_can_be_cloned() {
+    run("rejoin_purged", async |sandbox| {
+        let cluster = Cluster::start(&sandbox, lossless().standalone()).await;
+        cluster.start_agents();
+        at_rest(&cluster, "db1").await;
+        let db1 = cluster.host("db1");
+
+        db1.kill(Kind::Agent);
+        let is_replaced = |it: &Value| it["primary"].is_string() && it["primary"] != "db1";
+        let topology = cluster.wait_for_topology("db1 is replaced", LIMIT, is_replaced).await;
+        let primary = topology["primary"].as_str().expect("a primary is published");
+        cluster.host(primary).execute(&["CREATE DATABASE missed"]).await;
+        purge_binary_logs(&cluster, primary).await;
+
+        db1.start(Kind::Agent);
+        says(&cluster, "db1", "replication_broken").await;
+
+        let _supervisor = KeptRunning::start(db1);
+        cluster.subcommand("db1", &["rejoin", "--clone"]).await.expect_code(0);
+        at_rest(&cluster, primary).await;
     });
 }
 

@@ -355,7 +355,7 @@ fn stuck_failover_is_undone_and_the_next_candidate_continues() {
 
 /// Purges all but the newest binlog. Repeats because MySQL skips a file that a dump thread is reading, with only a
 /// warning, and db2 could then catch up from it.
-async fn purge_binary_logs(cluster: &Cluster, host: &str) {
+pub(crate) async fn purge_binary_logs(cluster: &Cluster, host: &str) {
     let host = cluster.host(host);
     host.execute(&["FLUSH BINARY LOGS"]).await;
     wait_for(

@@ -59,6 +59,43 @@ fn rejoin_fails_with_a_reason_if_the_primary_refuses_the_login() {
     );
 }
 
+/// The first reading after the change of source already has the error, so this server never counts as replicating.
+#[test]
+fn a_former_primary_whose_replication_fails_at_once_can_be_cloned() {
+    let mut world = replica();
+    world.restart_with(|files| files.writable_incarnation = Some("db2/1".into()));
+    let mut channel = world.facts().channel.take().unwrap();
+    world.assert_step(&["Fence"]);
+    world.fence_for_switchover();
+    world.assert_step(&["Replicate"]);
+
+    world.succeeded(MysqlKind::Replicate, world.now);
+    world.lift_fence(world.now);
+    channel.io = IoThread::No;
+    channel.io_error = "Got fatal error 1236: the source has purged required binary logs".into();
+    world.facts().channel = Some(channel);
+    world.view.server.rejoin = Some(request(true));
+
+    assert_eq!(world.step().rule, Rule::StartClone);
+}
+
+/// A `Replicate` that stops at the GTID comparison succeeds too, but has not checked for waiting commits.
+#[test]
+fn a_comparison_does_not_end_a_demotion() {
+    let mut world = replica();
+    world.restart_with(|files| files.writable_incarnation = Some("db2/1".into()));
+    let channel = world.facts().channel.take();
+    world.fence_for_switchover();
+    world.assert_step(&["Replicate"]);
+
+    world.succeeded(MysqlKind::Replicate, world.now);
+    world.view.server.errant = gtids(11).subtract(&gtids(10));
+    world.facts().channel = channel;
+    world.step();
+
+    assert!(world.controller.persisted().writable_incarnation.is_some());
+}
+
 /// Checks the problems that `status` reports for db2.
 #[test]
 fn a_member_that_receives_nothing_is_a_problem() {

@@ -63,6 +63,7 @@ pub(crate) fn step(
         upstream,
     };
 
+    source::finish_demotion(server, replica, local);
     let checked = phase::check(server, replica, local);
     let replicating = checked.as_ref().ok().copied();
     let phase = match checked {

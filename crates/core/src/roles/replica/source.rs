@@ -33,6 +33,24 @@ pub(super) fn fence_former_primary() -> Outcome {
         .urgent()
 }
 
+/// Forgets that a former primary was writable, once it is a replica. Its fence is lifted then, so it would otherwise
+/// seem able to commit again. A clone or `rejoin` would wait for good if replication fails at once.
+pub(super) fn finish_demotion(server: Available<'_>, replica: &Replica, local: &mut LocalState) {
+    let Some(change) = replica.last_change_to(server.upstream.address) else {
+        return;
+    };
+
+    // An attempt that stops at the GTID comparison succeeds too, but does not lift the fence.
+    let attempts = server.ctx.attempts(MysqlKind::Replicate).since(change.at);
+    let has_lifted_fence = server.ctx.view.server.fence.lifted_at() >= Some(change.at);
+    let has_changed_source = attempts.succeeded_at().is_some() && has_lifted_fence;
+
+    let is_replica = server.facts.super_read_only && !needs_change(server.facts, server.upstream);
+    if has_changed_source && is_replica {
+        local.writable_incarnation = None;
+    }
+}
+
 /// Changes the source and starts replication.
 pub(super) fn attach(server: Available<'_>, replica: &mut Replica, local: &LocalState) -> Outcome {
     let Available {
