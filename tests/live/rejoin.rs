@@ -35,7 +35,7 @@ impl Drop for KeptRunning {
 }
 
 /// The record of a host's agent.
-async fn agent(cluster: &Cluster, host: &str) -> Result<Value, String> {
+pub(crate) async fn agent(cluster: &Cluster, host: &str) -> Result<Value, String> {
     cluster
         .tree
         .get(&format!("agents/{host}"))

@@ -2,8 +2,9 @@
 
 use mysql_async::prelude::Queryable;
 use support::test_bed::{LIMIT, TestBed, at_rest};
-use support::{Cluster, CommandOutput, Kind, run};
+use support::{Cluster, CommandOutput, Kind, run, wait_for};
 
+use super::rejoin::agent;
 use super::restores::{DUMP, command, options, shell};
 
 /// Runs `restore` on db3, as the account in `login`. `@` stands for the folder that has that file, which is db1's.
@@ -144,11 +145,20 @@ fn a_restore_outlasts_crashes_and_a_changed_password() {
                 .stderr
                 .contains("nonsense")
         );
+
+        let crashed = agent(cluster, "db3").await.expect("db3's agent is registered");
         db3.execute(&["FLUSH LOCAL ENGINE LOGS"]).await;
         db3.kill(Kind::Mysqld);
         db3.kill(Kind::Agent);
         cluster.start_mysqld("db3").await;
         db3.start(Kind::Agent);
+        wait_for("the new agent has published its server", LIMIT, async || {
+            let record = agent(cluster, "db3").await?;
+            let is_new = record["instance"] != crashed["instance"] && record["server"].is_object();
+            if is_new { Ok(()) } else { Err(record.to_string()) }
+        })
+        .await;
+
         is_refused(cluster, &format!("--before {target}"), "incomplete").await;
         restore(cluster, &format!("--from @whole --before {target}"))
             .await
