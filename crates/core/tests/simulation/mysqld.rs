@@ -102,7 +102,7 @@ pub(crate) struct Replication {
     pub(crate) first_arrival: u64,
     /// The source incarnation that accepted this connection. The connection survives short stalls and partitions.
     pub(crate) readmit: Option<u32>,
-    /// Why the IO thread has stopped. Starting it clears the error.
+    /// Why the IO thread has stopped. Starting the thread or mysqld clears the error.
     pub(crate) io_error: String,
     /// The account used to connect.
     pub(crate) user: String,
@@ -519,6 +519,7 @@ impl Mysqld {
         }
         if let Some(channel) = &mut self.channel {
             (channel.io, channel.sql, channel.connected, channel.readmit) = (false, false, false, None);
+            channel.io_error.clear();
         }
     }
 
