@@ -82,12 +82,19 @@ impl<'a> Injection<'a> {
                     host.pause(Kind::Zookeeper);
                 }
             }
-            Fault::Connections => {
-                while let Ok(connection) = host.connect(true).await {
-                    self.connections.push(connection);
-                }
-            }
+            Fault::Connections => self.use_all_connections(host).await,
             Fault::Loss | Fault::Delay | Fault::Outage => {}
+        }
+    }
+
+    /// Connects until the server is full. Panics on any other error, after which the fault would not be in effect.
+    async fn use_all_connections(&mut self, host: &Host) {
+        loop {
+            match host.connect(true).await {
+                Ok(connection) => self.connections.push(connection),
+                Err(error) if error.contains("Too many connections") => return,
+                Err(error) => panic!("cannot use all connections of {}: {error}", host.name),
+            }
         }
     }
 

@@ -52,7 +52,9 @@ fn options(sandbox: &Sandbox, case: Case) -> ClusterOptions {
     };
     options.mysqld.extend(PRODUCTION.map(String::from));
     if case.clients == Clients::Pooled {
-        options.mysqld.push("--max-connections=5000".to_owned());
+        // This process needs a file descriptor for each connection with which it fills up to six servers.
+        let limit = if case.fault == Fault::Connections { 2200 } else { 5000 };
+        options.mysqld.push(format!("--max-connections={limit}"));
     }
 
     match case.fault {
@@ -188,6 +190,10 @@ fn check_status(case: Case, readings: &[Value], findings: &mut Vec<String>) {
         }
 
         let is_named = reading["healthy"] == false || (is_on_replica && items(reading, "warnings").next().is_some());
+        if reading.is_null() {
+            findings.push("db3 has not answered a request for its status".to_owned());
+            return;
+        }
         if !is_named {
             findings.push(format!(
                 "status names no fault; its warnings are {}",
