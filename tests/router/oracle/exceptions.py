@@ -89,7 +89,7 @@ def changed_table(packet, steps):
 
 def inherited_row_count(packet, steps):
     """a procedure that only sets its parameters or gets diagnostics returns the previous statement's ROW_COUNT()"""
-    is_call = any(re.match(r"CALL p_(out|diagnostics)\b", text) for text in texts_of_last_step(steps))
+    is_call = any(re.match(r"CALL (\w+\.)?p_(out|diagnostics)\b", text) for text in texts_of_last_step(steps))
     return packet | {"affected": 0} if "affected" in packet and is_call else packet
 
 
