@@ -19,7 +19,7 @@ use super::server::{Reply, Server};
 use super::sql::Effects;
 use super::state::{self, SessionState};
 use super::tracker::Tracker;
-use super::values::{COLLATION, Rows};
+use super::values::{PARSING, Rows};
 use super::wire::{self, Capabilities, ErrorPacket, Outcome};
 use crate::connect::{OnRejection, connect_until_handshake};
 use crate::port::Port;
@@ -271,9 +271,22 @@ impl Link<'_> {
         Ok(())
     }
 
+    /// Replaces the remembered context with what the server reports now. A stored program can switch the tracker off,
+    /// without a report. The context then stays incomplete.
+    async fn refresh_context(&mut self) -> io::Result<()> {
+        Arc::make_mut(&mut self.tracker.reports.context).values.clear();
+        let _replies = self.queries([&reports::tracking_statement(&[])]).await?;
+        Ok(())
+    }
+
     /// Prepares the statement `id` on this server, with the schema and settings that it was first prepared with.
     /// Returns the server's error if it rejects the statement.
     pub(super) async fn prepare_again(&mut self, id: u32) -> Result<Option<ErrorPacket>, End> {
+        // Returning to an outdated context would overwrite the session's settings.
+        if self.tracker.statements[&id].context != self.tracker.reports.context {
+            self.refresh_context().await?;
+        }
+
         let statement = &self.tracker.statements[&id];
         let current = &self.tracker.reports.context;
 
@@ -282,7 +295,8 @@ impl Link<'_> {
         if statement.context != *current {
             // The session must be able to return to its current context. It cannot deselect a schema.
             let must_deselect_schema = current.schema.is_empty() && !statement.context.schema.is_empty();
-            if self.tracker.reports.are_incomplete || must_deselect_schema || current.get(COLLATION).is_empty() {
+            let knows_current = current.values.len() == PARSING.len() && !self.tracker.reports.are_incomplete;
+            if must_deselect_schema || !knows_current {
                 return Err(Reason::Unsupported.because("a statement cannot be prepared as it was"));
             }
 
