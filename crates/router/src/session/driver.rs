@@ -14,7 +14,7 @@ use tracing::{debug, warn};
 
 use super::accept::{LoggedIn, change_user, log_in_client};
 use super::end::{End, Reason};
-use super::error_code::{PACKET_TOO_LARGE, SERVER_SHUTDOWN, UNKNOWN_COMMAND};
+use super::error_code::{NO_OPEN_CURSOR, PACKET_TOO_LARGE, SERVER_SHUTDOWN, UNKNOWN_COMMAND};
 use super::forward::{forward_response, while_idle};
 use super::link::{Link, Reconnect, Route, Trackers, with_step_timeout};
 use super::server::Server;
@@ -424,12 +424,17 @@ impl<'a> Session<'a> {
         if let Some(id) = link.tracker.statement_to_prepare(command)
             && let Some(error) = Box::pin(link.prepare_again(id)).await?
         {
-            // This command has no response that could carry the error.
-            if command.kind() == Some(com::SEND_LONG_DATA) {
-                return Err(error.into());
-            }
-            // The statement would have failed in the same way, for example because its table was dropped.
-            return Ok(Some(error));
+            return match command.kind() {
+                // This command has no response that could carry the error.
+                Some(com::SEND_LONG_DATA) => Err(error.into()),
+                // A session with an open cursor does not move.
+                Some(com::FETCH) => {
+                    let message = format!("The statement ({id}) has no open cursor.");
+                    Ok(Some(ErrorPacket::new(NO_OPEN_CURSOR, "HY000", &message)))
+                }
+                // The statement would have failed in the same way, for example because its table was dropped.
+                _ => Ok(Some(error)),
+            };
         }
 
         if link.tracker.lacks_diagnostics_for(command) {

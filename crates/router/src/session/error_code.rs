@@ -10,4 +10,5 @@ pub(super) const PACKET_TOO_LARGE: u16 = 1153;
 pub(super) const UNKNOWN_SYSTEM_VARIABLE: u16 = 1193;
 pub(super) const UNSUPPORTED_AUTH_PLUGIN: u16 = 1251;
 pub(super) const OPTION_PREVENTS_STATEMENT: u16 = 1290;
+pub(super) const NO_OPEN_CURSOR: u16 = 1421;
 pub(crate) const CANNOT_CONNECT: u16 = 2003;
