@@ -101,8 +101,15 @@ const VALID: &str = "invariant: the patterns are valid constants";
 static MARKS: LazyLock<RegexSet> =
     LazyLock::new(|| RegexSet::new(PATTERNS.map(|(pattern, _)| format!("(?is-u){pattern}"))).expect(VALID));
 /// Finds a question about diagnostics, however the text is quoted.
-static DIAGNOSTICS_MENTION: LazyLock<Regex> =
-    LazyLock::new(|| Regex::new("(?i-u)(row_count|found_rows)\\W*\\(|@@.*_count").expect(VALID));
+static DIAGNOSTICS_MENTION: LazyLock<RegexSet> = LazyLock::new(|| {
+    let mentions = [
+        r"(row_count|found_rows)\W*\(",
+        r"@@.*_count",
+        r"\bget\W+(current\W+)?diagnostics\b",
+        r"\bshow\W+(warnings|errors|count)\b",
+    ];
+    RegexSet::new(mentions.map(|pattern| format!("(?i-u){pattern}"))).expect(VALID)
+});
 static ASSIGNMENT: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"(?-u)(\w{1,64})\s*:?=").expect(VALID));
 
 /// What the text of one command says.

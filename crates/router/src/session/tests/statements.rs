@@ -271,6 +271,8 @@ fn diagnostics_are_asked_for_before_a_move_or_not_at_all() {
     for (warnings, sql, depends) in [
         (0, "SELECT ROW_COUNT()", true),
         (1, "SHOW WARNINGS", true),
+        (1, "/*!99999 ' */ SHOW WARNINGS", true),
+        (0, "/*!99999 ' */ GET DIAGNOSTICS @a = ROW_COUNT", true),
         (0, "SHOW WARNINGS", false),
     ] {
         let mut tracker = Tracker::default();
