@@ -7,13 +7,14 @@ use super::wire::{self, Capabilities, Outcome, com};
 
 pub(super) const COLLATION: &str = "collation_connection";
 /// The variables that take effect when a statement is prepared.
-pub(super) const PARSING: [&str; 8] = [
+pub(super) const PARSING: [&str; 9] = [
     "character_set_client",
     COLLATION,
     "default_week_format",
     "div_precision_increment",
     "group_concat_max_len",
     "lc_time_names",
+    "sql_buffer_result",
     "sql_mode",
     "time_zone",
 ];
