@@ -110,6 +110,7 @@ static DIAGNOSTICS_MENTION: LazyLock<RegexSet> = LazyLock::new(|| {
     ];
     RegexSet::new(mentions.map(|pattern| format!("(?i-u){pattern}"))).expect(VALID)
 });
+static PREPARE_MENTION: LazyLock<Regex> = LazyLock::new(|| Regex::new("(?i-u)prepare").expect(VALID));
 static ASSIGNMENT: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"(?-u)(\w{1,64})\s*:?=").expect(VALID));
 
 /// What the text of one command says.
@@ -124,6 +125,8 @@ pub(super) struct Effects {
     pub(super) untracked: Vec<String>,
     /// The diagnostics of an earlier command that it reads: [`ROW_COUNT`], [`FOUND_ROWS`] and [`WARNINGS`].
     pub(super) reads: u8,
+    /// The diagnostics that a later `EXECUTE` may read, if this command has SQL's `PREPARE`.
+    pub(super) prepared_reads: u8,
     pub(super) takes_user_lock: bool,
     /// If the command is a single `KILL`: whether it is `KILL QUERY`, and the connection id.
     pub(super) kills: Option<(bool, u32)>,
@@ -155,6 +158,9 @@ impl Effects {
             effects.kinds.clear();
             if DIAGNOSTICS_MENTION.is_match(text) {
                 effects.reads |= DIAGNOSTICS;
+            }
+            if PREPARE_MENTION.is_match(text) {
+                effects.prepared_reads = effects.reads;
             }
         }
         effects

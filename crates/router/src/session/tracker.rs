@@ -313,9 +313,7 @@ impl Tracker {
             self.record_user_variables(effects);
         }
 
-        if effects.is_opaque {
-            self.prepared_reads |= effects.reads;
-        }
+        self.prepared_reads |= effects.prepared_reads;
         self.took_user_lock |= effects.takes_user_lock;
     }
 

@@ -267,6 +267,20 @@ fn long_data_and_cursors_pin_a_session_until_they_are_used_up() {
 }
 
 #[test]
+fn only_a_prepare_makes_later_commands_read_diagnostics() {
+    for (sql, can_hold) in [
+        ("/*!99999 x */ INSERT INTO t VALUES ('show errors')", true),
+        ("PREPARE s FROM 'SELECT ROW_COUNT()'", false),
+    ] {
+        let mut tracker = Tracker::default();
+        run(&mut tracker, &wire::query(MODERN, sql), MODERN, succeeded());
+
+        let next = tracker.read(wire::query(MODERN, "DO 1"), MODERN);
+        assert_eq!(tracker.can_hold(&next), can_hold, "{sql}");
+    }
+}
+
+#[test]
 fn diagnostics_are_asked_for_before_a_move_or_not_at_all() {
     for (warnings, sql, depends) in [
         (0, "SELECT ROW_COUNT()", true),
