@@ -1,7 +1,8 @@
 """All that `tests/run moves` leaves out or tolerates. The summary counts each reason."""
 import re
 
-from .client import AUTOCOMMIT, METADATA_CHANGED, MORE_RESULTS, STATE_CHANGED, TRANSACTION_STATE
+from .client import (AUTOCOMMIT, METADATA_CHANGED, MORE_RESULTS, STATE_CHANGED, TRANSACTION_CHARACTERISTICS,
+                     TRANSACTION_STATE)
 
 # `mysqltest`: these includes are ignored. They skip a test that can run here, or set a GTID mode that is already off.
 IGNORED_INCLUDES = r"include/(no_valgrind_without_big|not_as_root|rpl/set_gtid_mode_(on|off))\.inc"
@@ -41,8 +42,8 @@ def without_reports(packet):
     return plain | {"status": packet["status"] & ~STATE_CHANGED}
 
 
-def without_transaction_state(packet):
-    tracked = [change for change in packet.get("tracked", []) if change[0] != TRANSACTION_STATE]
+def without_reports_of(packet, *kinds):
+    tracked = [change for change in packet.get("tracked", []) if change[0] not in kinds]
     return packet | {"tracked": tracked} if tracked else without_reports(packet)
 
 
@@ -65,13 +66,21 @@ def unrequested_state(packet, steps):
     """mysqld reports a transaction's state although the client does not track it"""
     if any("session_track_transaction_info =" in step for step in steps):
         return packet
-    return without_transaction_state(packet)
+    return without_reports_of(packet, TRANSACTION_STATE)
 
 
 def earlier_state(packet, steps):
-    """a client that begins to track an open transaction also learns of its earlier statements"""
-    if re.search(r"(BEGIN|START|autocommit|p_begin|p_manual).*session_track_transaction_info =", " ".join(steps)):
-        return without_transaction_state(packet)
+    """a client that begins to track an open or configured transaction also learns of its earlier statements"""
+    tracks = "session_track_transaction_info ="
+    history = " ".join(steps)
+    begins = "BEGIN|START|autocommit|p_begin|p_manual"
+    configures = "SET TRANSACTION|@@transaction_|[pfv]_next"
+    # The characteristics are reported once, and withdrawn when that transaction ends.
+    is_withdrawal = (TRANSACTION_CHARACTERISTICS, b"\0") in packet.get("tracked", [])
+    if (tracks in steps[-1] or is_withdrawal) and re.search(f"({begins}|{configures}).*{tracks}", history):
+        packet = without_reports_of(packet, TRANSACTION_CHARACTERISTICS)
+    if re.search(f"({begins}).*{tracks}", history):
+        packet = without_reports_of(packet, TRANSACTION_STATE)
     return packet
 
 
@@ -93,6 +102,34 @@ def inherited_row_count(packet, steps):
     return packet | {"affected": 0} if "affected" in packet and is_call else packet
 
 
+def without_precision(packet):
+    """Returns a packet without the type and the value of a quotient."""
+    if b"/ 3" in packet.get("column", b""):
+        return {"column": packet["column"]}
+    if packet.get("row"):
+        return {"row": re.sub(rb"(?s).0\.3+", b"", packet["row"])}
+    return packet
+
+
+def derived_column_type(packet, steps):
+    """a procedure that is prepared anew derives the types of its variables and quotients again"""
+    def calls(steps):
+        return {name for text in texts_of_last_step(steps) for name in re.findall(r"\bp_(?:read|out)\b", text)}
+
+    earlier = [calls(steps[:end]) for end in range(1, len(steps)) if not steps[end - 1].startswith("!prepare")]
+    if not calls(steps) & set().union(*earlier):
+        return packet
+    if re.search(rb"\.@\w|\.p_out\.y", packet.get("column", b"")):
+        return {"column": packet["column"]}
+    return without_precision(packet)
+
+
+def untracked_setting(packet, steps):
+    """a statement that is prepared anew gets a setting that a stored program has changed with the tracker off"""
+    has_changed = re.search(r"!prepare.*_untrack", " ".join(steps[:-1]), re.DOTALL)
+    return without_precision(packet) if has_changed and steps[-1].startswith("!execute") else packet
+
+
 def reset_schema_charset(packet, steps):
     """a reset leaves the server's character set in character_set_database, and a move the schema's"""
     if "row" not in packet or "!reset_connection" not in steps:
@@ -110,7 +147,7 @@ def reset_autocommit_flag(packet, steps):
 
 
 MASKS = [track_variables, unrequested_state, earlier_state, early_reports, changed_table, inherited_row_count,
-         reset_schema_charset, reset_autocommit_flag]
+         derived_column_type, untracked_setting, reset_schema_charset, reset_autocommit_flag]
 
 
 def lost_report(direct, routed, flushed):
@@ -183,4 +220,37 @@ def keep_cursor(session):
     return steps
 
 
-AVOIDED = [name_hidden_variable, keep_parameter_type, keep_variable_type, keep_cursor]
+def skip_refused_type(session):
+    """an integer without its type, after mysqld has refused that type because the parameter had long data"""
+    steps, long_data, refused = [], set(), set()
+    for step in session.steps:
+        method, slot, value, *_ = *step.split(",,"), "", ""
+        if method == "!long_data" and any("?" in text for text in texts_of_last_step([*steps, f"!execute,,{slot}"])):
+            long_data.add(slot)
+        elif method == "!reset_statement":
+            long_data.discard(slot)
+        elif method == "!execute" and not value.isdigit():
+            long_data.discard(slot)
+            refused.discard(slot)
+        elif method == "!execute" and slot in refused:
+            continue
+        elif method == "!execute" and slot in long_data:
+            refused.add(slot)
+        steps.append(step)
+    return steps
+
+
+def select_after_reset(session):
+    """FOUND_ROWS() from before a reset, which mysqld keeps and the router clears"""
+    steps = []
+    for index, step in enumerate(session.steps):
+        steps.append(step)
+        later = session.steps[index + 1:]
+        is_read = re.search(r"found_rows\W*\(", " ".join(later), re.IGNORECASE)
+        if step == "!reset_connection" and is_read and later[0] != "SELECT 1":
+            steps.append("SELECT 1")
+    return steps
+
+
+AVOIDED = [name_hidden_variable, keep_parameter_type, keep_variable_type, keep_cursor, skip_refused_type,
+           select_after_reset]

@@ -21,6 +21,13 @@ INCOMPLETE = 15
 
 Session = collections.namedtuple("Session", "user flags collation steps")
 
+# Sequences that have found a fault, and that few seeds generate. They have seeds of their own, counting down from 0.
+REGRESSIONS = [
+    ["!prepare,,1,,CALL p_names()", "SELECT * FROM v_untrack", "USE b", "!execute,,1,,1"],
+    ["!prepare,,1,,SELECT * FROM prices", "DROP TABLE prices", "!fetch,,1"],
+    ["!prepare,,1,,SELECT * FROM t", "SET sql_buffer_result = 1", "!execute,,1,,1"],
+]
+
 
 def expand(rng, lines):
     """Chooses one of the lines, and then among its alternatives."""
@@ -36,6 +43,9 @@ def expand(rng, lines):
 
 
 def generate(seed):
+    if -seed in range(len(REGRESSIONS)):
+        return Session("granted", [], 255, REGRESSIONS[-seed] + statements.PROBES)
+
     rng = random.Random(seed)
     weights = [3 if name in ("stored programs", "prepared statements") else 1 for name in statements.TOPICS]
     topics = rng.choices(list(statements.TOPICS), weights, k=rng.randint(1, 3))
