@@ -97,19 +97,19 @@ const PATTERNS: [(&str, Mark); 19] = [
     (r#"\*/|[^\w$]\$|^\s*prepare\b"#, Mark::Opaque),
 ];
 
+/// These find a question about diagnostics, however the text is quoted, and say what it may read.
+const QUESTIONS: [(&str, u8); 4] = [
+    (r"(row_count|found_rows)\W*\(", DIAGNOSTICS),
+    (r"@@.*_count", DIAGNOSTICS),
+    (r"\bget\W+(current\W+)?diagnostics\b", DIAGNOSTICS),
+    (r"\bshow\W+(warnings|errors|count)\b", WARNINGS),
+];
+
 const VALID: &str = "invariant: the patterns are valid constants";
 static MARKS: LazyLock<RegexSet> =
     LazyLock::new(|| RegexSet::new(PATTERNS.map(|(pattern, _)| format!("(?is-u){pattern}"))).expect(VALID));
-/// Finds a question about diagnostics, however the text is quoted.
-static DIAGNOSTICS_MENTION: LazyLock<RegexSet> = LazyLock::new(|| {
-    let mentions = [
-        r"(row_count|found_rows)\W*\(",
-        r"@@.*_count",
-        r"\bget\W+(current\W+)?diagnostics\b",
-        r"\bshow\W+(warnings|errors|count)\b",
-    ];
-    RegexSet::new(mentions.map(|pattern| format!("(?i-u){pattern}"))).expect(VALID)
-});
+static MENTIONS: LazyLock<RegexSet> =
+    LazyLock::new(|| RegexSet::new(QUESTIONS.map(|(pattern, _)| format!("(?i-u){pattern}"))).expect(VALID));
 static PREPARE_MENTION: LazyLock<Regex> = LazyLock::new(|| Regex::new("(?i-u)prepare").expect(VALID));
 static ASSIGNMENT: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"(?-u)(\w{1,64})\s*:?=").expect(VALID));
 
@@ -156,8 +156,9 @@ impl Effects {
 
         if effects.is_opaque {
             effects.kinds.clear();
-            if DIAGNOSTICS_MENTION.is_match(text) {
-                effects.reads |= DIAGNOSTICS;
+            for index in MENTIONS.matches(text) {
+                let (_pattern, diagnostics) = QUESTIONS[index];
+                effects.reads |= diagnostics;
             }
             if PREPARE_MENTION.is_match(text) {
                 effects.prepared_reads = effects.reads;

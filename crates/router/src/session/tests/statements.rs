@@ -288,6 +288,7 @@ fn diagnostics_are_asked_for_before_a_move_or_not_at_all() {
         (1, "/*!99999 ' */ SHOW WARNINGS", true),
         (0, "/*!99999 ' */ GET DIAGNOSTICS @a = ROW_COUNT", true),
         (0, "SHOW WARNINGS", false),
+        (0, "/*!99999 ' */ SELECT 'show errors'", false),
     ] {
         let mut tracker = Tracker::default();
         run(
