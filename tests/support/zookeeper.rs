@@ -19,6 +19,7 @@ use mysql_ha_core::model::records::{
 };
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::model::time::{Moment, Wall};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -159,6 +160,11 @@ impl Gate {
     pub fn hold_requests(&self) {
         self.holds_requests.send_replace(true);
     }
+
+    /// Forwards the requests that were held, and all later ones.
+    pub fn release_requests(&self) {
+        self.holds_requests.send_replace(false);
+    }
 }
 
 /// Relays a client's connection to the server, until it ends or the gate is shut.
@@ -170,11 +176,22 @@ async fn forward_until_shut(
 ) {
     let forwarding = async {
         let mut server = TcpStream::connect(("127.0.0.1", server_port)).await.unwrap();
+        let (mut from_client, mut to_client) = client.split();
+        let (mut from_server, mut to_server) = server.split();
+
+        let requests = async {
+            let mut buffer = [0; 4096];
+            while let Ok(length @ 1..) = from_client.read(&mut buffer).await {
+                let _ = is_holding.wait_for(|holds| !holds).await;
+                if to_server.write_all(&buffer[..length]).await.is_err() {
+                    break;
+                }
+            }
+        };
         tokio::select! {
-            _ = tokio::io::copy_bidirectional(&mut client, &mut server) => return,
-            Ok(()) = async { is_holding.wait_for(|holds| *holds).await.map(drop) } => {}
+            () = requests => {}
+            _ = tokio::io::copy(&mut from_server, &mut to_client) => {}
         }
-        let _ = tokio::io::copy(&mut server, &mut client).await;
     };
 
     tokio::select! {

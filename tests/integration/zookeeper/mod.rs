@@ -599,6 +599,46 @@ fn unnoticed_disconnect_leaves_no_stale_view() {
     own.block_on(a.until(|view| view.switchover.present().is_some()));
 }
 
+/// Keeps creating nodes, so that every agent receives watch events.
+async fn cause_events(agent: &Agent) {
+    loop {
+        let create = write(Purpose::Progress, vec![Op::Create(Path::NewLock, vote(&agent.name))]);
+        assert_done(&agent.writer.commit(&create).await);
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+/// On a slow network every write can take longer than `op_timeout`, and still far less than the lease.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
+async fn late_reply_confirms_a_renewal() {
+    let server = Server::start().await;
+    let other = Agent::ready(&server, "db2").await;
+    let gate = Gate::to(server.port).await;
+    let mut options = server.options();
+    options.hosts = vec![format!("127.0.0.1:{}", gate.port)];
+    // Long enough for the write and its read-back to time out.
+    let delay = options.op_timeout * 3;
+
+    let mut a = Agent::new(options, "db1").await;
+    let record = a.record();
+    a.own.claim(&record, false, &mut a.view).await.unwrap();
+    assert_done(&a.keeper.commit(&adopt("db1")).await);
+
+    gate.hold_requests();
+    let watermark = GtidSet::new();
+    let renew = a.keeper.renew(&record, &watermark, WRITES_ENABLED);
+    let release = async {
+        tokio::time::sleep(delay).await;
+        gate.release_requests();
+    };
+    let (renewal, ()) = tokio::select! {
+        () = cause_events(&other) => unreachable!("the loop does not end"),
+        both = async { tokio::join!(renew, release) } => both,
+    };
+    assert_renewed(&renewal);
+}
+
 /// A follower with a bad link to its leader answers late, but its watch events keep the connection from timing out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
@@ -616,15 +656,8 @@ async fn session_leaves_a_server_that_sends_only_events() {
     good.open();
     bad.hold_requests();
 
-    let cause_events = async {
-        loop {
-            let create = write(Purpose::Progress, vec![Op::Create(Path::NewLock, vote("db2"))]);
-            assert_done(&other.writer.commit(&create).await);
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
-    };
     let snapshot = tokio::select! {
-        () = cause_events => unreachable!("the loop does not end"),
+        () = cause_events(&other) => unreachable!("the loop does not end"),
         snapshot = a.until(|view| view.complete && !view.locks.is_empty()) => snapshot,
     };
     assert_eq!(

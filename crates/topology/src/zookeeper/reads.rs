@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use zookeeper_client::{Client, Error, EventType, MultiReadResult, Stat, WatchedEvent};
 
 use super::published::Answer;
-use super::session::CallError;
+use super::session::{CallError, Limit};
 use super::tree::{AGENTS, ELECTION, Tree};
 use crate::model::path::Path;
 
@@ -246,7 +246,7 @@ impl<'a> Reads<'a> {
 
         let answered = match timeout_at(front.deadline, &mut front.answer).await {
             Ok(answered) => answered.map_err(CallError::Zookeeper),
-            Err(_) => Err(CallError::TimedOut(self.limit)),
+            Err(_) => Err(CallError::TimedOut(Limit::OpTimeout(self.limit))),
         };
         if self.gtid_base.take().is_none() {
             self.queue.pop_front();

@@ -39,7 +39,8 @@ pub struct Options {
     pub hosts: Vec<String>,
     /// The requested `zookeeper.session_timeout`. [`LiveSession::granted`] has the negotiated value.
     pub session_timeout: Duration,
-    /// `zookeeper.op_timeout`: the timeout for one call, and for a silent connection.
+    /// `zookeeper.op_timeout`: the timeout for a silent connection, and for one call unless it is
+    /// [patient](LiveSession::patient).
     pub op_timeout: Duration,
     /// The identities of `zookeeper.auth` with which the session starts. There are two during a rotation.
     pub logins: Vec<Auth>,
@@ -93,7 +94,7 @@ pub struct LiveSession {
     pub granted: Duration,
     /// The session's id: the owner of our ephemeral nodes.
     pub id: i64,
-    limit: Duration,
+    limit: Limit,
     /// Watchers hold a strong reference. Upgrading fails once the client is being stopped.
     watched: Weak<()>,
     unresponsive: Arc<Notify>,
@@ -247,13 +248,22 @@ impl State {
 impl LiveSession {
     /// Runs a call with a timeout. The crate queues calls indefinitely while disconnected.
     pub async fn limited<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, CallError> {
-        match timeout(self.limit, call).await {
+        match timeout(self.limit.length(), call).await {
             // The crate calls it a bug if we stop the client during a call.
             Ok(Err(Error::UnexpectedError(_))) if self.watched.strong_count() == 0 => {
                 Err(CallError::Zookeeper(Error::ConnectionLoss))
             }
             Ok(answer) => answer.map_err(CallError::Zookeeper),
             Err(_) => Err(CallError::TimedOut(self.limit)),
+        }
+    }
+
+    /// Returns this session with the session timeout as the limit of each call, instead of `op_timeout`. A call still
+    /// fails as soon as its connection ends, and a silent connection still ends after `op_timeout`.
+    pub fn patient(self) -> Self {
+        Self {
+            limit: Limit::SessionTimeout(self.granted),
+            ..self
         }
     }
 
@@ -300,12 +310,37 @@ impl LiveSession {
     }
 }
 
+/// How long a call may take, and which setting says so.
+#[derive(Debug, Clone, Copy)]
+pub enum Limit {
+    OpTimeout(Duration),
+    SessionTimeout(Duration),
+}
+
+impl Limit {
+    fn length(self) -> Duration {
+        match self {
+            Self::OpTimeout(length) | Self::SessionTimeout(length) => length,
+        }
+    }
+}
+
+impl fmt::Display for Limit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let setting = match self {
+            Self::OpTimeout(_) => "zookeeper.op_timeout",
+            Self::SessionTimeout(_) => "zookeeper.session_timeout",
+        };
+        write!(f, "{} ms ({setting})", self.length().as_millis())
+    }
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
     #[error("{0}")]
     Zookeeper(Error),
-    #[error("no response within {} ms (zookeeper.op_timeout)", .0.as_millis())]
-    TimedOut(Duration),
+    #[error("no response within {0}")]
+    TimedOut(Limit),
 }
 
 impl From<CallError> for Message {
@@ -623,7 +658,7 @@ impl SessionTask {
             since: (self.clock)(),
             granted: client.session_timeout(),
             id: client.session_id().0,
-            limit: self.options.op_timeout,
+            limit: Limit::OpTimeout(self.options.op_timeout),
             watched: Arc::downgrade(watched),
             unresponsive,
         };
