@@ -4,6 +4,7 @@ use mysql_ha_core::lease::{Outcome, ReadResult};
 use mysql_ha_core::model::action::Op;
 
 use super::agent::OP_TIMEOUT;
+use super::ensemble::T;
 use super::lease::Running;
 use super::round_trips::WRITE;
 use super::world::World;
@@ -157,7 +158,13 @@ impl World {
             .map(|call| call.apply_at)
             .fold(apply_at, u64::max);
         let reply_at = reply_at.max(apply_at + 1);
-        let (caller, deadline) = (Some(caller), t + OP_TIMEOUT);
+        // A renewal waits for a late reply. A lost reply means that the connection has ended.
+        let deadline = if is_renewal && !lost {
+            reply_at.clamp(t + OP_TIMEOUT, t + T)
+        } else {
+            t + OP_TIMEOUT
+        };
+        let caller = Some(caller);
         self.agents[i].calls.push(Call {
             caller,
             session,
