@@ -125,7 +125,7 @@ impl Drop for Server {
 pub struct Gate {
     pub port: u16,
     shut: watch::Sender<bool>,
-    holds_requests: watch::Sender<bool>,
+    request_delay: watch::Sender<Duration>,
 }
 
 impl Gate {
@@ -134,17 +134,17 @@ impl Gate {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let (shut, is_shut) = watch::channel(false);
-        let (holds_requests, is_holding) = watch::channel(false);
+        let (request_delay, delay) = watch::channel(Duration::ZERO);
 
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(forward_until_shut(client, server, is_shut.clone(), is_holding.clone()));
+                tokio::spawn(forward_until_shut(client, server, is_shut.clone(), delay.clone()));
             }
         });
         Gate {
             port,
             shut,
-            holds_requests,
+            request_delay,
         }
     }
 
@@ -158,12 +158,12 @@ impl Gate {
 
     /// Stops forwarding to the server. What the server sends, such as watch events, still arrives.
     pub fn hold_requests(&self) {
-        self.holds_requests.send_replace(true);
+        self.delay_requests(Duration::MAX);
     }
 
-    /// Forwards the requests that were held, and all later ones.
-    pub fn release_requests(&self) {
-        self.holds_requests.send_replace(false);
+    /// Forwards requests after one to two times `delay`. What the server sends is not delayed.
+    pub fn delay_requests(&self, delay: Duration) {
+        self.request_delay.send_replace(delay);
     }
 }
 
@@ -172,7 +172,7 @@ async fn forward_until_shut(
     mut client: TcpStream,
     server_port: u16,
     mut is_shut: watch::Receiver<bool>,
-    mut is_holding: watch::Receiver<bool>,
+    request_delay: watch::Receiver<Duration>,
 ) {
     let forwarding = async {
         let mut server = TcpStream::connect(("127.0.0.1", server_port)).await.unwrap();
@@ -180,9 +180,12 @@ async fn forward_until_shut(
         let (mut from_server, mut to_server) = server.split();
 
         let requests = async {
-            let mut buffer = [0; 4096];
+            let mut buffer = vec![0; 1 << 16];
             while let Ok(length @ 1..) = from_client.read(&mut buffer).await {
-                let _ = is_holding.wait_for(|holds| !holds).await;
+                let delay = *request_delay.borrow();
+                if !delay.is_zero() {
+                    tokio::time::sleep(delay).await;
+                }
                 if to_server.write_all(&buffer[..length]).await.is_err() {
                     break;
                 }
@@ -210,6 +213,7 @@ pub fn clock() -> Moment {
 /// The ZooKeeper components of one agent.
 pub struct Agent {
     pub name: String,
+    pub session_handle: SessionHandle,
     pub writer: Writer,
     pub viewer: Viewer,
     pub own: Arc<Registration>,
@@ -232,6 +236,7 @@ impl Agent {
 
         let mut agent = Agent {
             name: name.to_owned(),
+            session_handle,
             writer,
             viewer,
             own,

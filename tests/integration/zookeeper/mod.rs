@@ -23,6 +23,7 @@ use mysql_ha_core::model::time::{Moment, Wall};
 use support::zookeeper::*;
 use tokio::runtime;
 use tokio::time::timeout;
+use zookeeper_client::AddWatchMode;
 
 fn session(view: &ClusterSnapshot) -> Option<i64> {
     match view.session {
@@ -608,35 +609,55 @@ async fn cause_events(agent: &Agent) {
     }
 }
 
+/// Connects db1 through a gate, with no other server to move to.
+async fn behind_gate(server: &Server) -> (Agent, Gate) {
+    let gate = Gate::to(server.port).await;
+    let mut options = server.options();
+    options.hosts = vec![format!("127.0.0.1:{}", gate.port)];
+    (Agent::new(options, "db1").await, gate)
+}
+
 /// On a slow network every write can take longer than `op_timeout`, and still far less than the lease.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
 async fn late_reply_confirms_a_renewal() {
     let server = Server::start().await;
     let other = Agent::ready(&server, "db2").await;
-    let gate = Gate::to(server.port).await;
-    let mut options = server.options();
-    options.hosts = vec![format!("127.0.0.1:{}", gate.port)];
-    // Long enough for the write and its read-back to time out.
-    let delay = options.op_timeout * 3;
-
-    let mut a = Agent::new(options, "db1").await;
+    let (mut a, gate) = behind_gate(&server).await;
     let record = a.record();
     a.own.claim(&record, false, &mut a.view).await.unwrap();
     assert_done(&a.keeper.commit(&adopt("db1")).await);
 
-    gate.hold_requests();
+    // Long enough for the write and its read-back to time out.
+    gate.delay_requests(server.options().op_timeout * 3);
     let watermark = GtidSet::new();
-    let renew = a.keeper.renew(&record, &watermark, WRITES_ENABLED);
-    let release = async {
-        tokio::time::sleep(delay).await;
-        gate.release_requests();
-    };
-    let (renewal, ()) = tokio::select! {
+    let renewal = tokio::select! {
         () = cause_events(&other) => unreachable!("the loop does not end"),
-        both = async { tokio::join!(renew, release) } => both,
+        renewal = a.keeper.renew(&record, &watermark, WRITES_ENABLED) => renewal,
     };
     assert_renewed(&renewal);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
+async fn snapshot_is_loaded_from_a_server_that_is_always_late() {
+    let server = Server::start().await;
+    let other = Agent::ready(&server, "db2").await;
+    let (mut a, gate) = behind_gate(&server).await;
+
+    // A failed load drops its watch. This one's events keep the connection from being silent.
+    let client = a.session_handle.live().unwrap().client;
+    let _watch = client.watch("/", AddWatchMode::PersistentRecursive).await.unwrap();
+
+    gate.delay_requests(server.options().op_timeout.mul_f64(1.2));
+    let reload = async {
+        a.until(|view| !view.complete).await;
+        a.until(|view| view.complete).await;
+    };
+    tokio::select! {
+        () = cause_events(&other) => unreachable!("the loop does not end"),
+        () = reload => {}
+    }
 }
 
 /// A follower with a bad link to its leader answers late, but its watch events keep the connection from timing out.

@@ -14,11 +14,45 @@ use super::session::{CallError, Limit};
 use super::tree::{AGENTS, ELECTION, Tree};
 use crate::model::path::Path;
 
+/// How long a read may take: `op_timeout`, or longer for a while after a late load. With a fixed limit, a slow ensemble
+/// could never be read.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ReadLimit {
+    op_timeout: Duration,
+    /// The longer limit, and when it ends.
+    extension: Option<(Duration, Instant)>,
+}
+
+impl ReadLimit {
+    /// An extension has to end, because it delays the move away from a server that turns bad.
+    const EXTENSION_PERIOD: Duration = Duration::from_secs(30);
+
+    pub(super) fn new(op_timeout: Duration) -> Self {
+        Self {
+            op_timeout,
+            extension: None,
+        }
+    }
+
+    pub(super) fn current(self) -> Limit {
+        match self.extension {
+            Some((length, until)) if Instant::now() < until => Limit::Extended(length),
+            _ => Limit::OpTimeout(self.op_timeout),
+        }
+    }
+
+    /// Doubles the limit, up to `max`.
+    pub(super) fn extend(&mut self, max: Duration) {
+        let length = (self.current().length() * 2).min(max).max(self.op_timeout);
+        self.extension = Some((length, Instant::now() + Self::EXTENSION_PERIOD));
+    }
+}
+
 /// Reads sent over one connection, in response order.
 pub(super) struct Reads<'a> {
     client: &'a Client,
     tree: &'a Tree,
-    limit: Duration,
+    limit: ReadLimit,
     queue: VecDeque<Pending<'a>>,
     /// The latest read of `gtid_base`. It goes before the queue, because a read that was sent earlier can already
     /// return a record that refers to a new base. ZooKeeper delivers the base's event before that response.
@@ -29,14 +63,16 @@ pub(super) struct Reads<'a> {
 
 struct Pending<'a> {
     answer: Pin<Box<dyn Future<Output = Result<Answered, Error>> + Send + 'a>>,
+    limit: Limit,
     deadline: Instant,
 }
 
 impl<'a> Pending<'a> {
-    fn new(answer: impl Future<Output = Result<Answered, Error>> + Send + 'a, limit: Duration) -> Self {
+    fn new(answer: impl Future<Output = Result<Answered, Error>> + Send + 'a, limit: Limit) -> Self {
         Self {
             answer: Box::pin(answer),
-            deadline: Instant::now() + limit,
+            limit,
+            deadline: Instant::now() + limit.length(),
         }
     }
 }
@@ -66,7 +102,7 @@ const ROLES: [Path; 4] = [Path::Topology, Path::Master, Path::Lease, Path::Switc
 const ROLES_DELAY: Duration = Duration::from_millis(2);
 
 impl<'a> Reads<'a> {
-    pub(super) fn new(client: &'a Client, tree: &'a Tree, limit: Duration) -> Self {
+    pub(super) fn new(client: &'a Client, tree: &'a Tree, limit: ReadLimit) -> Self {
         Reads {
             client,
             tree,
@@ -78,7 +114,7 @@ impl<'a> Reads<'a> {
     }
 
     fn enqueue(&mut self, answer: impl Future<Output = Result<Answered, Error>> + Send + 'a) {
-        self.queue.push_back(Pending::new(answer, self.limit));
+        self.queue.push_back(Pending::new(answer, self.limit.current()));
     }
 
     /// Reads one node, or all [`ROLES`] if it is one of them. The crate sends the request before it is awaited.
@@ -96,7 +132,7 @@ impl<'a> Reads<'a> {
         };
 
         if is_gtid_base {
-            self.gtid_base = Some(Pending::new(read, self.limit));
+            self.gtid_base = Some(Pending::new(read, self.limit.current()));
         } else {
             self.enqueue(read);
         }
@@ -246,7 +282,7 @@ impl<'a> Reads<'a> {
 
         let answered = match timeout_at(front.deadline, &mut front.answer).await {
             Ok(answered) => answered.map_err(CallError::Zookeeper),
-            Err(_) => Err(CallError::TimedOut(Limit::OpTimeout(self.limit))),
+            Err(_) => Err(CallError::TimedOut(front.limit)),
         };
         if self.gtid_base.take().is_none() {
             self.queue.pop_front();

@@ -262,7 +262,7 @@ impl LiveSession {
     /// fails as soon as its connection ends, and a silent connection still ends after `op_timeout`.
     pub fn patient(self) -> Self {
         Self {
-            limit: Limit::SessionTimeout(self.granted),
+            limit: Limit::Extended(self.granted),
             ..self
         }
     }
@@ -310,28 +310,28 @@ impl LiveSession {
     }
 }
 
-/// How long a call may take, and which setting says so.
+/// How long a call may take.
 #[derive(Debug, Clone, Copy)]
 pub enum Limit {
+    /// The value of `zookeeper.op_timeout`, which an error then names.
     OpTimeout(Duration),
-    SessionTimeout(Duration),
+    Extended(Duration),
 }
 
 impl Limit {
-    fn length(self) -> Duration {
+    pub(super) fn length(self) -> Duration {
         match self {
-            Self::OpTimeout(length) | Self::SessionTimeout(length) => length,
+            Self::OpTimeout(length) | Self::Extended(length) => length,
         }
     }
 }
 
 impl fmt::Display for Limit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let setting = match self {
-            Self::OpTimeout(_) => "zookeeper.op_timeout",
-            Self::SessionTimeout(_) => "zookeeper.session_timeout",
-        };
-        write!(f, "{} ms ({setting})", self.length().as_millis())
+        match self {
+            Self::OpTimeout(length) => write!(f, "{} ms (zookeeper.op_timeout)", length.as_millis()),
+            Self::Extended(length) => write!(f, "{} ms", length.as_millis()),
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use tracing::warn;
 
 use super::Clock;
 use super::published::{Answer, apply_published};
-use super::reads::{Answered, Reads};
+use super::reads::{Answered, ReadLimit, Reads};
 use super::session::{CallError, LiveSession, SessionHandle, State};
 use super::tree::{ELECTION, Tree};
 use crate::model::path::Path;
@@ -74,7 +74,7 @@ impl Viewer {
     fn spawn(session_handle: &SessionHandle, tree: Tree, clock: Clock, extent: Extent, update: Update) -> Viewer {
         let (publish, view) = watch::channel(Arc::default());
         let (sender, commands) = mpsc::unbounded_channel();
-        let limit = session_handle.options().op_timeout;
+        let op_timeout = session_handle.options().op_timeout;
 
         let task = Task {
             session_state: session_handle.changes(),
@@ -82,7 +82,8 @@ impl Viewer {
             extent,
             update,
             clock,
-            limit,
+            op_timeout,
+            limit: ReadLimit::new(op_timeout),
             snapshot: ClusterSnapshot::default(),
             publish,
             commands,
@@ -122,7 +123,9 @@ struct Task {
     extent: Extent,
     update: Update,
     clock: Clock,
-    limit: Duration,
+    op_timeout: Duration,
+    /// Starts afresh on each connection.
+    limit: ReadLimit,
     snapshot: ClusterSnapshot,
     publish: watch::Sender<Arc<ClusterSnapshot>>,
     commands: mpsc::UnboundedReceiver<Command>,
@@ -153,6 +156,9 @@ impl Task {
     async fn run(mut self) {
         loop {
             let state = self.session_state.borrow_and_update().clone();
+            if self.snapshot.session != state.session() {
+                self.limit = ReadLimit::new(self.op_timeout);
+            }
             self.snapshot.session = state.session();
             self.mark_incomplete();
 
@@ -167,7 +173,7 @@ impl Task {
                     why, "cannot read from ZooKeeper; reloading the cluster state"
                 );
                 self.mark_incomplete();
-                let retry_delay = self.limit / 4;
+                let retry_delay = self.op_timeout / 4;
                 end = self.wait(Some(retry_delay)).await;
             }
 
@@ -219,11 +225,16 @@ impl Task {
         let mut reads = Reads::new(&live.client, &tree, self.limit);
         self.read_all(&mut reads, None);
 
-        let mut events = match timeout(self.limit, watching).await {
+        // The pending watch keeps the old client from being stopped, so do not wait for it after a disconnect.
+        let watched = tokio::select! {
+            watched = timeout(self.limit.current().length(), watching) => watched,
+            changed = self.session_state.changed() => return WatchEnd::of_session_change(changed),
+        };
+        let mut events = match watched {
             Ok(Ok(events)) => events,
             Ok(Err(error)) => return WatchEnd::Failed(format!("watching {node}: {error}")),
             Err(_) => {
-                live.report_unresponsive();
+                self.handle_late_load(live);
                 return WatchEnd::Failed(format!("watching {node}: timed out"));
             }
         };
@@ -249,7 +260,7 @@ impl Task {
                     Err(error) => {
                         // A late update only causes a reload. The server is left if a full load is late.
                         if matches!(error, CallError::TimedOut(_)) && !self.snapshot.complete {
-                            live.report_unresponsive();
+                            self.handle_late_load(live);
                         }
                         return WatchEnd::Failed(error.to_string());
                     }
@@ -261,6 +272,12 @@ impl Task {
                 },
             }
         }
+    }
+
+    /// Asks for another server. If there is no better one, the next load gets twice as long.
+    fn handle_late_load(&mut self, live: &LiveSession) {
+        live.report_unresponsive();
+        self.limit.extend(live.granted);
     }
 
     /// Returns whether a change of `node` is ignored, because this viewer watches only the published nodes.
