@@ -16,7 +16,7 @@ pub(crate) struct Renewals {
     /// The epoch of our latest term as primary.
     epoch: u64,
     last: Option<Renewal>,
-    /// Those that were late through a fault of this host.
+    /// Those that were late through a fault of this host, since the last delay that the other agents shared.
     late: Vec<LateRenewal>,
     /// The last version of `topology` under which this agent wanted to keep its role.
     accepted_topology: Option<i32>,
@@ -61,7 +61,7 @@ impl Renewals {
 
         // A lost lease counts before it is renewed, because that renewal would end an election.
         if is_new_renewal || ctx.lease().is_none() {
-            self.count_if_late(ctx);
+            self.count_if_late(ctx, is_new_renewal);
         }
 
         if is_new_renewal {
@@ -75,20 +75,30 @@ impl Renewals {
         }
     }
 
-    /// Counts the renewal that follows the last one, if it is late through a fault of this host.
-    fn count_if_late(&mut self, ctx: &Context<'_>) {
+    /// Counts the renewal that follows the last one, if it is late through a fault of this host. `is_renewed` says that
+    /// the delay is over, so that the snapshot can show what the others did meanwhile.
+    fn count_if_late(&mut self, ctx: &Context<'_>, is_renewed: bool) {
         let Some(previous) = self.last.as_mut().filter(|last| !last.is_next_counted) else {
             return;
         };
 
         let config = &ctx.view.config;
         let is_late = ctx.now.since(previous.at) > config.renew_interval + config.op_timeout;
-        if is_late && others_kept_reporting(ctx, previous) {
-            previous.is_next_counted = true;
-            self.late.push(LateRenewal {
-                at: ctx.now,
-                was_lost: ctx.now + config.fencing_budget >= previous.until,
-            });
+        if !is_late {
+            return;
+        }
+
+        match others_since(ctx, previous) {
+            Others::KeptReporting => {
+                previous.is_next_counted = true;
+                self.late.push(LateRenewal {
+                    at: ctx.now,
+                    was_lost: ctx.now + config.fencing_budget >= previous.until,
+                });
+            }
+            // A failover would not help.
+            Others::WereLateToo if is_renewed && ctx.view.snapshot.complete => self.late.clear(),
+            Others::WereLateToo | Others::Unclear => {}
         }
     }
 
@@ -120,16 +130,44 @@ impl Renewals {
     }
 }
 
-/// Returns whether another agent has published more than half of the reports that were due since `renewal`.
-fn others_kept_reporting(ctx: &Context<'_>, renewal: &Renewal) -> bool {
-    let elapsed = ctx.now.since(renewal.at);
-    let mut others = ctx.view.snapshot.agents.iter().filter(|(name, _)| *name != ctx.me());
+/// What the other agents did while our renewal was late.
+enum Others {
+    KeptReporting,
+    WereLateToo,
+    Unclear,
+}
 
-    others.any(|(name, agent)| {
+/// Compares the reports of the other agents since `renewal` with those that were due.
+///
+/// Most of them must have kept reporting, because the agent beside ZooKeeper's leader does so even if all links are bad.
+fn others_since(ctx: &Context<'_>, renewal: &Renewal) -> Others {
+    let elapsed = ctx.now.since(renewal.at);
+    let mut total = 0;
+    let mut reporting = 0;
+    let mut late = 0;
+
+    for (name, agent) in ctx.view.snapshot.agents.iter().filter(|(name, _)| *name != ctx.me()) {
         // Each report increments the version of the agent's znode.
         let earlier_version = renewal.versions.get(name).copied().unwrap_or(agent.version);
         let reports = u32::try_from(agent.version.wrapping_sub(earlier_version)).unwrap_or(0);
-        let time_covered = agent.record.intervals.renew() * reports;
-        time_covered > elapsed / 2
-    })
+
+        // One more report may be under way.
+        let time_covered = agent.record.intervals.renew() * reports.saturating_add(1);
+        let silence = elapsed.saturating_sub(time_covered);
+
+        total += 1;
+        if silence < elapsed / 4 {
+            reporting += 1;
+        } else if silence > ctx.view.config.op_timeout {
+            late += 1;
+        }
+    }
+
+    if reporting * 2 > total {
+        Others::KeptReporting
+    } else if late > 0 && late * 2 >= total {
+        Others::WereLateToo
+    } else {
+        Others::Unclear
+    }
 }

@@ -16,12 +16,17 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// The primary renews its lease after each of `gaps`. Meanwhile, each other agent publishes `reports` times.
 fn renewed_after(gaps: &[Duration], reports: i32) -> World {
+    renewed_beside(gaps, |_name, _gap| reports)
+}
+
+/// Like [`renewed_after`], with a number of reports for each agent and gap.
+fn renewed_beside(gaps: &[Duration], reports: impl Fn(&str, Duration) -> i32) -> World {
     let mut world = primary();
     world.step();
     for gap in gaps {
         world.wait(*gap);
-        for agent in world.view.snapshot.agents.values_mut() {
-            agent.version += reports;
+        for (name, agent) in &mut world.view.snapshot.agents {
+            agent.version += reports(name, *gap);
             agent.first_seen = world.now;
         }
         world.step();
@@ -60,6 +65,13 @@ pub(crate) fn scenarios(case: Add<'_>) {
     case(
         Rule::PrimaryUnstable,
         "unstable_lease",
+        "Fence",
+        "a short delay with a single report does not reset the count",
+        renewed_beside(&[T / 2, T * 3 / 10, T], |_, gap| if gap < T / 2 { 1 } else { 10 }).with(contained),
+    );
+    case(
+        Rule::PrimaryUnstable,
+        "unstable_lease",
         "Release",
         "unstable, and read-only",
         unstable().with(|w| w.view.server.fence_returned(Reason::UnstableLease, w.now)),
@@ -69,6 +81,14 @@ pub(crate) fn scenarios(case: Add<'_>) {
         ("the lease was lost once", renewed_after(&[T], 10)),
         ("renewals were only late", renewed_after(&[T / 2, T / 2], 10)),
         ("all agents lost ZooKeeper twice", renewed_after(&[T, T], 1)),
+        (
+            "only the agent beside ZooKeeper's leader kept reporting",
+            renewed_beside(&[T / 2, T], |name, _| if name == "db3" { 10 } else { 1 }),
+        ),
+        (
+            "the others shared a delay in between",
+            renewed_beside(&[T / 2, T * 3 / 4, T], |_, gap| if gap == T * 3 / 4 { 1 } else { 10 }),
+        ),
         (
             "unstable, in a pair",
             unstable().with(|w| w.topology().durability.forget("db3")),
