@@ -2,7 +2,7 @@
 
 use mysql_async::prelude::Queryable;
 use support::test_bed::{LIMIT, TestBed, at_rest, lossless, says, two_leases_pass};
-use support::{Cluster, ClusterOptions, Host, Kind, assert_nothing_lost, run, wait_for};
+use support::{Cluster, ClusterOptions, Direction, Host, Kind, assert_nothing_lost, run, wait_for};
 
 use super::rejoin::KeptRunning;
 
@@ -96,19 +96,24 @@ fn hints_lead_from_a_replaced_server_with_writes_to_a_clone() {
 }
 
 #[test]
-#[ignore = "needs servers"]
+#[ignore = "needs root"]
 fn init_clones_into_a_new_data_directory_under_a_running_agent() {
     run("replaced_data", async |sandbox| {
+        sandbox.require_namespaces();
         let bed = TestBed::start(&sandbox, lossless().standalone().long_lease()).await;
         let (cluster, db3) = (&bed.cluster, bed.cluster.host("db3"));
         let written = bed.writer.stop().await;
 
-        // The template has the agent's account, which a new server lacks. The agent must not get in before it is gone.
+        // The template has the agent's account, which a new server lacks. No agent may get in before it is gone.
         db3.pause(Kind::Agent);
+        for peer in ["db1", "db2"] {
+            cluster.cut_mysql("db3", peer, &Direction::BOTH);
+        }
         cluster.erase_data("db3");
         cluster.start_mysqld("db3").await;
         db3.execute(&["SET sql_log_bin=0", "DROP USER agent, repl", "DROP ROLE mysql_ha_agent"])
             .await;
+        cluster.heal("db3");
         db3.resume(Kind::Agent);
 
         let new_uuid: String = db3.value("SELECT @@server_uuid").await;
