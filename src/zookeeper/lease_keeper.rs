@@ -60,8 +60,7 @@ impl LeaseKeeper {
     /// Renews the lease with the values in `wanted` ([`Renew`]).
     ///
     /// Waits only for ZooKeeper: to resolve the previous write, to send this one, and to resolve it if the reply is
-    /// lost. It waits for a late reply too. A server answers a session's calls in order, so giving up would gain nothing,
-    /// and an ensemble that is always late would never confirm a renewal.
+    /// lost. It waits for a late reply too, or an ensemble that is always late would never confirm a renewal.
     pub async fn renew(&self, agent: &AgentRecord, watermark: &GtidSet, wanted: Wanted<'_>) -> Renewal {
         let mut keeper = self.keeper.lock().await;
         if !keeper.may_hold() {

@@ -158,7 +158,7 @@ impl World {
             .map(|call| call.apply_at)
             .fold(apply_at, u64::max);
         let reply_at = reply_at.max(apply_at + 1);
-        // A renewal waits for a late reply. A lost reply means that the connection has ended.
+        // A renewal waits for a late reply. It notices a lost one after `op_timeout`.
         let deadline = if is_renewal && !lost {
             reply_at.clamp(t + OP_TIMEOUT, t + T)
         } else {

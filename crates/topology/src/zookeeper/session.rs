@@ -94,6 +94,7 @@ pub struct LiveSession {
     pub granted: Duration,
     /// The session's id: the owner of our ephemeral nodes.
     pub id: i64,
+    op_timeout: Duration,
     limit: Limit,
     /// Watchers hold a strong reference. Upgrading fails once the client is being stopped.
     watched: Weak<()>,
@@ -248,7 +249,13 @@ impl State {
 impl LiveSession {
     /// Runs a call with a timeout. The crate queues calls indefinitely while disconnected.
     pub async fn limited<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, CallError> {
-        match timeout(self.limit.length(), call).await {
+        let answered = tokio::select! {
+            biased;
+            answered = timeout(self.limit.length(), call) => answered,
+            () = self.later_call_answered() => return Err(CallError::ReplyDropped),
+        };
+
+        match answered {
             // The crate calls it a bug if we stop the client during a call.
             Ok(Err(Error::UnexpectedError(_))) if self.watched.strong_count() == 0 => {
                 Err(CallError::Zookeeper(Error::ConnectionLoss))
@@ -258,8 +265,20 @@ impl LiveSession {
         }
     }
 
+    /// Sends a read after `op_timeout`, and returns if it is answered. A server answers a session's calls in order, so
+    /// an earlier call without a reply will never get one. A member whose data has diverged drops replies.
+    async fn later_call_answered(&self) {
+        sleep(self.op_timeout).await;
+        let is_answered = matches!(self.client.check_stat("/").await, Ok(_) | Err(Error::NoAuth));
+        if !is_answered {
+            // The earlier call reports the connection's error.
+            std::future::pending().await
+        }
+    }
+
     /// Returns this session with the session timeout as the limit of each call, instead of `op_timeout`. A call still
-    /// fails as soon as its connection ends, and a silent connection still ends after `op_timeout`.
+    /// fails as soon as its connection ends or its reply is known to be dropped. A silent connection still ends after
+    /// `op_timeout`.
     pub fn patient(self) -> Self {
         Self {
             limit: Limit::Extended(self.granted),
@@ -341,6 +360,8 @@ pub enum CallError {
     Zookeeper(Error),
     #[error("no response within {0}")]
     TimedOut(Limit),
+    #[error("no response, although the server has answered a later request")]
+    ReplyDropped,
 }
 
 impl From<CallError> for Message {
@@ -658,6 +679,7 @@ impl SessionTask {
             since: (self.clock)(),
             granted: client.session_timeout(),
             id: client.session_id().0,
+            op_timeout: self.options.op_timeout,
             limit: Limit::OpTimeout(self.options.op_timeout),
             watched: Arc::downgrade(watched),
             unresponsive,
