@@ -76,10 +76,11 @@ async fn lease_outlasts_a_renewal_whose_reply_is_dropped() {
     options.hosts = vec![listener.local_addr().unwrap().to_string()];
 
     let fault = Arc::new(watch::Sender::new(Fault::None));
-    let (server_port, injected) = (server.port, fault.clone());
+    let server_port = server.port;
+    let relay_fault = fault.clone();
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
-            tokio::spawn(relay(client, server_port, injected.clone()));
+            tokio::spawn(relay(client, server_port, relay_fault.clone()));
         }
     });
 
