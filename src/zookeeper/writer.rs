@@ -179,7 +179,7 @@ impl Writer {
             Ok(Ok(results)) => self.done(ops, &results),
             Ok(Err(MultiWriteError::OperationFailed { index, source })) => self.rejected(ops, index, &source),
             Ok(Err(MultiWriteError::RequestFailed { source })) => Outcome::Unknown {
-                why: Message::new(source.to_string()),
+                why: live.call_error(source).into(),
             },
             Err(error) => Outcome::Unknown { why: error.into() },
         }

@@ -1,10 +1,10 @@
 //! Tests `src/zookeeper` on a real ZooKeeper 3.8: watches, writes with unknown outcomes, and lease ownership.
 
 mod acl;
-mod dropped_reply;
 mod fleet;
 mod timing;
 mod tls;
+mod transactions;
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -14,11 +14,11 @@ use super::session::{CallError, Limit};
 use super::tree::{AGENTS, ELECTION, Tree};
 use crate::model::path::Path;
 
-/// How long a read may take: `op_timeout`, or longer for a while after a late load. With a fixed limit, a slow ensemble
-/// could never be read.
+/// How long a read may take: the connection's timeout, or longer for a while after a late load. With a fixed limit, a
+/// slow ensemble could never be read.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ReadLimit {
-    op_timeout: Duration,
+    base: Limit,
     /// The longer limit, and when it ends.
     extension: Option<(Duration, Instant)>,
 }
@@ -27,23 +27,20 @@ impl ReadLimit {
     /// An extension has to end, because it delays the move away from a server that turns bad.
     const EXTENSION_PERIOD: Duration = Duration::from_secs(30);
 
-    pub(super) fn new(op_timeout: Duration) -> Self {
-        Self {
-            op_timeout,
-            extension: None,
-        }
+    pub(super) fn new(base: Limit) -> Self {
+        Self { base, extension: None }
     }
 
     pub(super) fn current(self) -> Limit {
         match self.extension {
             Some((length, until)) if Instant::now() < until => Limit::Extended(length),
-            _ => Limit::OpTimeout(self.op_timeout),
+            _ => self.base,
         }
     }
 
     /// Doubles the limit, up to `max`.
     pub(super) fn extend(&mut self, max: Duration) {
-        let length = (self.current().length() * 2).min(max).max(self.op_timeout);
+        let length = (self.current().length() * 2).min(max).max(self.base.length());
         self.extension = Some((length, Instant::now() + Self::EXTENSION_PERIOD));
     }
 }

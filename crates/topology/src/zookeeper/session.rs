@@ -3,6 +3,7 @@
 //! Each connection uses a new client (`super::engine`) that resumes the session. Callers must therefore not keep a
 //! client. They get the current [`LiveSession`] before each operation.
 
+use std::convert::Infallible;
 use std::fmt;
 use std::future::Future;
 use std::sync::{Arc, Weak};
@@ -31,6 +32,8 @@ const SLOW_RETRY_DELAY: Duration = Duration::from_millis(500);
 const FAST_RETRY_PERIOD: Duration = Duration::from_secs(10);
 /// Timeout for closing a subcommand's session.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
+/// A call is slow once it has waited for `op_timeout` divided by this.
+const SLOW_CALL_DIVISOR: u32 = 4;
 
 /// How to reach the ensemble.
 #[derive(Debug, Clone)]
@@ -39,8 +42,8 @@ pub struct Options {
     pub hosts: Vec<String>,
     /// The requested `zookeeper.session_timeout`. [`LiveSession::granted`] has the negotiated value.
     pub session_timeout: Duration,
-    /// `zookeeper.op_timeout`: the timeout for a silent connection, and for one call unless it is
-    /// [patient](LiveSession::patient).
+    /// `zookeeper.op_timeout`: the timeout for one call, unless it is [patient](LiveSession::patient), and for a silent
+    /// connection. A connection that returns to a slow server may be silent for twice as long.
     pub op_timeout: Duration,
     /// The identities of `zookeeper.auth` with which the session starts. There are two during a rotation.
     pub logins: Vec<Auth>,
@@ -96,9 +99,13 @@ pub struct LiveSession {
     pub id: i64,
     op_timeout: Duration,
     limit: Limit,
+    /// How long this connection may be silent.
+    pub(super) connection_timeout: Limit,
     /// Watchers hold a strong reference. Upgrading fails once the client is being stopped.
     watched: Weak<()>,
     unresponsive: Arc<Notify>,
+    /// When a call was last found to be slow.
+    slow_call: watch::Sender<Option<Instant>>,
 }
 
 /// A recursive watch. Keeps its client from being stopped, which would make the crate panic.
@@ -154,6 +161,7 @@ impl SessionHandle {
             inconsistent,
             logins: logins.subscribe(),
             avoided: Avoided::default(),
+            slow_server: None,
             failing_since: None,
         };
         tokio::spawn(task.run());
@@ -253,15 +261,32 @@ impl LiveSession {
             biased;
             answered = timeout(self.limit.length(), call) => answered,
             () = self.later_call_answered() => return Err(CallError::ReplyDropped),
+            never = self.report_while_slow() => match never {},
         };
 
         match answered {
-            // The crate calls it a bug if we stop the client during a call.
-            Ok(Err(Error::UnexpectedError(_))) if self.watched.strong_count() == 0 => {
-                Err(CallError::Zookeeper(Error::ConnectionLoss))
-            }
-            Ok(answer) => answer.map_err(CallError::Zookeeper),
+            Ok(answer) => answer.map_err(|error| self.call_error(error)),
             Err(_) => Err(CallError::TimedOut(self.limit)),
+        }
+    }
+
+    /// Converts the error of a call on this connection.
+    pub fn call_error(&self, error: Error) -> CallError {
+        match error {
+            // The crate calls it a bug if we stop the client during a call.
+            Error::UnexpectedError(_) if self.watched.strong_count() == 0 => {
+                CallError::Zookeeper(Error::ConnectionLoss)
+            }
+            error => CallError::Zookeeper(error),
+        }
+    }
+
+    /// Keeps recording that a call is waiting. If the connection ends meanwhile, it has probably timed out. The crate
+    /// does not tell that from a connection that was closed.
+    async fn report_while_slow(&self) -> Infallible {
+        loop {
+            sleep(self.op_timeout / SLOW_CALL_DIVISOR).await;
+            self.slow_call.send_replace(Some(Instant::now()));
         }
     }
 
@@ -277,8 +302,7 @@ impl LiveSession {
     }
 
     /// Returns this session with the session timeout as the limit of each call, instead of `op_timeout`. A call still
-    /// fails as soon as its connection ends or its reply is known to be dropped. A silent connection still ends after
-    /// `op_timeout`.
+    /// fails as soon as its connection ends or its reply is known to be dropped. A silent connection still times out.
     pub fn patient(self) -> Self {
         Self {
             limit: Limit::Extended(self.granted),
@@ -289,6 +313,7 @@ impl LiveSession {
     /// Asks to move the session to another server, because this one answers too late. The client's own timeout misses
     /// that, since late responses and watch events keep the connection from being silent.
     pub(super) fn report_unresponsive(&self) {
+        self.slow_call.send_replace(Some(Instant::now()));
         self.unresponsive.notify_one();
     }
 
@@ -378,8 +403,25 @@ struct SessionTask {
     inconsistent: watch::Receiver<Option<Moment>>,
     logins: watch::Receiver<Vec<Auth>>,
     avoided: Avoided,
+    slow_server: Option<SlowServer>,
     /// When connection attempts began to fail.
     failing_since: Option<Instant>,
+}
+
+/// A client that is connected to one server.
+struct Connection {
+    engine: Engine,
+    server: String,
+    /// How long the connection may be silent.
+    timeout: Limit,
+}
+
+/// The last server whose connection ended while a call was slow.
+struct SlowServer {
+    address: String,
+    left_at: Instant,
+    /// The session timeout that it had granted.
+    granted: Duration,
 }
 
 /// Why no client is connected.
@@ -435,11 +477,12 @@ impl SessionTask {
             };
 
             match found {
-                Ok((engine, server)) => {
+                Ok(connection) => {
                     self.failing_since = None;
-                    session = Some(engine.client.session().clone());
+                    session = Some(connection.engine.client.session().clone());
 
-                    match self.monitor(engine, &server).await {
+                    let server = connection.server.clone();
+                    match self.monitor(connection).await {
                         Some(ConnectionEnd::Disconnected) => {}
                         Some(ConnectionEnd::Inconsistent) => self.avoided.mark_inconsistent(&server),
                         Some(ConnectionEnd::Unresponsive) => self.avoided.mark_unresponsive(&server),
@@ -471,8 +514,8 @@ impl SessionTask {
         }
     }
 
-    /// Connects to any server, and resumes `session` if given. Returns the client and the server's address.
-    async fn connect(&mut self, session: Option<SessionInfo>) -> Result<(Engine, String), ConnectFailure> {
+    /// Connects to any server, and resumes `session` if given.
+    async fn connect(&mut self, session: Option<SessionInfo>) -> Result<Connection, ConnectFailure> {
         let limit = self.options.op_timeout;
         let material = match &self.options.tls {
             Some(files) => Some(files.current().await.map_err(ConnectFailure::Files)?),
@@ -482,13 +525,20 @@ impl SessionTask {
         let mut last = Error::Timeout;
         let mut closed_by = Vec::new();
         for server in accepting(&self.options.hosts, &self.avoided, limit).await {
-            let started = match self.connector(session.clone(), material.as_deref()) {
+            let timeout = self.connection_timeout(&server);
+            let started = match self.connector(session.clone(), material.as_deref(), timeout) {
                 Ok(connector) => Engine::start(connector, &server, material.is_some(), limit).await,
                 Err(error) => Err(ConnectError::Client(error)),
             };
 
             match started {
-                Ok(engine) => return Ok((engine, server)),
+                Ok(engine) => {
+                    return Ok(Connection {
+                        engine,
+                        server,
+                        timeout,
+                    });
+                }
                 Err(ConnectError::Unresponsive) => self.avoided.mark_unresponsive(&server),
                 Err(ConnectError::Client(Error::SessionExpired | Error::SessionMoved)) => {
                     return Err(ConnectFailure::SessionEnded);
@@ -506,14 +556,48 @@ impl SessionTask {
         Err(ConnectFailure::Servers { last, closed_by })
     }
 
+    /// Returns how long a new connection to `server` may be silent.
+    ///
+    /// The crate's default is 0.4 × the session timeout. With that, a powered-off ZooKeeper host would cost a healthy
+    /// primary its lease. But a server that kept a call waiting and accepts the session again at once is slow, not
+    /// dead. With the same timeout, every write to it would end the connection.
+    fn connection_timeout(&self, server: &str) -> Limit {
+        let op_timeout = self.options.op_timeout;
+        match &self.slow_server {
+            Some(slow) if slow.address == server && slow.left_at.elapsed() < op_timeout * 2 => {
+                // The crate uses its default if the timeout exceeds 3/5 of the session timeout.
+                let longest = slow.granted * 3 / 5;
+                Limit::Extended((op_timeout * 2).min(longest).max(op_timeout))
+            }
+            _ => Limit::OpTimeout(op_timeout),
+        }
+    }
+
+    /// Records that `connection` has ended while a call was slow.
+    fn record_slow_server(&mut self, connection: &Connection) {
+        // If the server hangs, another attempt would leave too little of the lease for the next server.
+        if matches!(connection.timeout, Limit::Extended(_)) {
+            self.avoided.mark_unresponsive(&connection.server);
+        }
+
+        self.slow_server = Some(SlowServer {
+            address: connection.server.clone(),
+            left_at: Instant::now(),
+            granted: connection.engine.client.session_timeout(),
+        });
+    }
+
     /// Returns the settings for a new client, which resumes `session` if given.
-    fn connector(&self, session: Option<SessionInfo>, tls: Option<&Material>) -> Result<Connector, Error> {
+    fn connector(
+        &self,
+        session: Option<SessionInfo>,
+        tls: Option<&Material>,
+        connection_timeout: Limit,
+    ) -> Result<Connector, Error> {
         let options = &self.options;
         let mut connector = Client::connector()
             .with_session_timeout(options.session_timeout)
-            // The crate's default is 0.4 × the session timeout. With that, a powered-off ZooKeeper host would cost a
-            // healthy primary its lease.
-            .with_connection_timeout(options.op_timeout);
+            .with_connection_timeout(connection_timeout.length());
 
         if let Some(material) = tls {
             let mut tls_options = TlsOptions::new().with_pem_ca(&material.ca)?;
@@ -585,13 +669,15 @@ impl SessionTask {
     }
 
     /// Publishes a connection's state until it ends. Returns `None` once all handles are dropped.
-    async fn monitor(&self, engine: Engine, server: &str) -> Option<ConnectionEnd> {
+    async fn monitor(&mut self, connection: Connection) -> Option<ConnectionEnd> {
+        let client = &connection.engine.client;
         let mut watched = Arc::new(());
         // Subscribe before publishing the client, so that no change is missed.
-        let mut states = engine.client.state_watcher();
+        let mut states = client.state_watcher();
         let mut state = states.state();
         let unresponsive = Arc::new(Notify::new());
-        let since = self.publish_up(&engine.client, &watched, unresponsive.clone());
+        let (slow_call, last_slow_call) = watch::channel(None);
+        let since = self.publish_up(&connection, &watched, unresponsive.clone(), slow_call);
 
         let mut inconsistent = self.inconsistent.clone();
         // The original is never marked as seen, so the clone also reports a change that raced with connecting.
@@ -614,7 +700,7 @@ impl SessionTask {
                 }
                 () = unresponsive.notified() => {
                     // We returned to an avoided server for lack of a better one. Moving again would only add delays.
-                    if self.options.hosts.len() <= 1 || self.avoided.contains(server) {
+                    if self.options.hosts.len() <= 1 || self.avoided.contains(&connection.server) {
                         continue;
                     }
                     break ConnectionEnd::Unresponsive;
@@ -622,16 +708,21 @@ impl SessionTask {
                 Ok(()) = logins.changed() => {
                     // The request is sent at once, and a failure shows in the session's state.
                     for login in logins.borrow().iter() {
-                        drop(engine.client.auth("digest", login.credentials().as_bytes()));
+                        drop(client.auth("digest", login.credentials().as_bytes()));
                     }
                     continue;
                 }
                 () = self.state.closed() => {
-                    self.close(engine).await;
+                    self.close(connection.engine).await;
                     return None;
                 }
             };
         };
+
+        let slow_at = *last_slow_call.borrow();
+        if slow_at.is_some_and(|at| at.elapsed() < self.options.op_timeout) {
+            self.record_slow_server(&connection);
+        }
 
         let why = match end {
             ConnectionEnd::Inconsistent => "the server returned inconsistent data",
@@ -645,7 +736,7 @@ impl SessionTask {
             watched = guard;
             sleep(Duration::from_millis(1)).await;
         }
-        engine.shutdown();
+        connection.engine.shutdown();
         Some(end)
     }
 
@@ -673,7 +764,14 @@ impl SessionTask {
     }
 
     /// Publishes the connection and returns its start time.
-    fn publish_up(&self, client: &Client, watched: &Arc<()>, unresponsive: Arc<Notify>) -> Moment {
+    fn publish_up(
+        &self,
+        connection: &Connection,
+        watched: &Arc<()>,
+        unresponsive: Arc<Notify>,
+        slow_call: watch::Sender<Option<Instant>>,
+    ) -> Moment {
+        let client = &connection.engine.client;
         let live = LiveSession {
             client: client.clone(),
             since: (self.clock)(),
@@ -681,8 +779,10 @@ impl SessionTask {
             id: client.session_id().0,
             op_timeout: self.options.op_timeout,
             limit: Limit::OpTimeout(self.options.op_timeout),
+            connection_timeout: connection.timeout,
             watched: Arc::downgrade(watched),
             unresponsive,
+            slow_call,
         };
         info!(
             event = "connected",

@@ -14,7 +14,7 @@ use tracing::warn;
 use super::Clock;
 use super::published::{Answer, apply_published};
 use super::reads::{Answered, ReadLimit, Reads};
-use super::session::{CallError, LiveSession, SessionHandle, State};
+use super::session::{CallError, Limit, LiveSession, SessionHandle, State};
 use super::tree::{ELECTION, Tree};
 use crate::model::path::Path;
 use crate::model::snapshot::ClusterSnapshot;
@@ -83,7 +83,7 @@ impl Viewer {
             update,
             clock,
             op_timeout,
-            limit: ReadLimit::new(op_timeout),
+            limit: ReadLimit::new(Limit::OpTimeout(op_timeout)),
             snapshot: ClusterSnapshot::default(),
             publish,
             commands,
@@ -156,8 +156,10 @@ impl Task {
     async fn run(mut self) {
         loop {
             let state = self.session_state.borrow_and_update().clone();
-            if self.snapshot.session != state.session() {
-                self.limit = ReadLimit::new(self.op_timeout);
+            if let State::Up(live) = &state
+                && self.snapshot.session != state.session()
+            {
+                self.limit = ReadLimit::new(live.connection_timeout);
             }
             self.snapshot.session = state.session();
             self.mark_incomplete();
