@@ -167,6 +167,14 @@ fn an_unstable_primary_that_an_operator_made_read_only_keeps_its_role() {
     assert_ne!(world.step().rule, Rule::PrimaryUnstable);
 }
 
+/// On a slow network, renewals are late and commits wait for acknowledgements all the time.
+#[test]
+fn an_unstable_primary_whose_commits_wait_keeps_its_role() {
+    let mut world = renewed_after(&[T / 2, T], 10);
+    world.view.server.unacknowledged = Some(world.now);
+    assert_eq!(world.step().rule, Rule::SteadyPrimary);
+}
+
 #[test]
 fn an_asynchronous_primary_keeps_its_role_despite_an_unstable_lease() {
     let mut world = renewed_after(&[T / 2, T], 10).with(contained);

@@ -41,10 +41,9 @@ fn unstable_lease(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> Opti
         return None;
     }
 
-    // A primary that serves its clients is left alone.
-    let server = &ctx.view.server;
-    let is_fenced_or_blocked = server.fence.is_active() || ctx.facts()?.offline_mode || server.unacknowledged.is_some();
-    if !is_fenced_or_blocked && !is_declared_lost(term) {
+    // A writable primary is left alone, even if its commits are slow. Late renewals are only a suspicion.
+    let writes_have_stopped = ctx.view.server.fence.is_active() || ctx.facts()?.offline_mode;
+    if !writes_have_stopped && !is_declared_lost(term) {
         return None;
     }
 
