@@ -103,7 +103,7 @@ impl WatchOptions {
     }
 
     /// Sets the timeout for one call and for leaving a silent ZooKeeper member, like `zookeeper.op_timeout`. The
-    /// default is 1.2 s. A connection that returns to a slow member may be silent for twice as long.
+    /// default is 1.2 s.
     #[must_use]
     pub fn op_timeout(mut self, limit: Duration) -> Self {
         self.session.op_timeout = limit;

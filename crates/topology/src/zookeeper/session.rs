@@ -43,7 +43,7 @@ pub struct Options {
     /// The requested `zookeeper.session_timeout`. [`LiveSession::granted`] has the negotiated value.
     pub session_timeout: Duration,
     /// `zookeeper.op_timeout`: the timeout for one call, unless it is [patient](LiveSession::patient), and for a silent
-    /// connection. A connection that returns to a slow server may be silent for twice as long.
+    /// connection. If a patient call was waiting, the next connection to that server may be silent for twice as long.
     pub op_timeout: Duration,
     /// The identities of `zookeeper.auth` with which the session starts. There are two during a rotation.
     pub logins: Vec<Auth>,
@@ -104,7 +104,7 @@ pub struct LiveSession {
     /// Watchers hold a strong reference. Upgrading fails once the client is being stopped.
     watched: Weak<()>,
     unresponsive: Arc<Notify>,
-    /// When a call was last found to be slow.
+    /// When a patient call was last found to be slow.
     slow_call: watch::Sender<Option<Instant>>,
 }
 
@@ -281,9 +281,15 @@ impl LiveSession {
         }
     }
 
-    /// Keeps recording that a call is waiting. If the connection ends meanwhile, it has probably timed out. The crate
-    /// does not tell that from a connection that was closed.
+    /// Keeps recording that a [patient](Self::patient) call is waiting. If the connection ends meanwhile, it has
+    /// probably timed out. The crate does not tell that from a connection that was closed.
     async fn report_while_slow(&self) -> Infallible {
+        // Only the lease holder gets a longer connection timeout. A replica that stayed connected to a slow ensemble
+        // while the primary cannot would take the primary for lost.
+        if matches!(self.limit, Limit::OpTimeout(_)) {
+            return std::future::pending().await;
+        }
+
         loop {
             sleep(self.op_timeout / SLOW_CALL_DIVISOR).await;
             self.slow_call.send_replace(Some(Instant::now()));
@@ -313,7 +319,6 @@ impl LiveSession {
     /// Asks to move the session to another server, because this one answers too late. The client's own timeout misses
     /// that, since late responses and watch events keep the connection from being silent.
     pub(super) fn report_unresponsive(&self) {
-        self.slow_call.send_replace(Some(Instant::now()));
         self.unresponsive.notify_one();
     }
 
