@@ -27,6 +27,8 @@ DIFFERENCES = [
     ("lists the server's connections", r"processlist|performance_schema\.threads"),
     ("reads the server's statistics on statements", r"performance_schema\.events_"),
     ("reads InnoDB's estimate of an index's size", r"\Ainformation_schema_part: SHOW INDEXES IN t1"),
+    ("reads a MEMORY table's estimate of rows, which differs between connections",
+     r"\Aheap: .*explain [^\n]*\n- ([^\n]*\tconst\t)10(\t[^\n]*)\n\+ (?:\1)9\2\Z"),
     ("has a limit on queries, which the router's count towards", r"\Auser_limits: .*'max_questions' resource"),
     ("waits for route.wait, because offline_mode refuses its login", r"\Aoffline_mode_kill: .*\+ hung"),
     ("gets a lowered global max_allowed_packet", r"\Apacket: .*SELECT length\(\"a{1000}.*CR_SERVER_LOST"),
