@@ -147,6 +147,20 @@ fn isolated_primary_is_fenced_by_the_others() {
     });
 }
 
+/// One replica cannot elect a successor, so it must not fence the primary. The agent of db3 stays registered for a
+/// moment after the lease has expired.
+#[test]
+#[ignore = "needs root"]
+fn only_one_replica_reaches_zookeeper() {
+    run("one_replica_connected", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, options().standalone()).await;
+        let cut = |cluster: &Cluster| ["db1", "db3"].iter().for_each(|host| cluster.cut_zookeeper(host));
+        let heal = |cluster: &Cluster| ["db1", "db3"].iter().for_each(|host| cluster.heal(host));
+        assert_outage_is_harmless(bed, cut, heal).await;
+    });
+}
+
 /// The replicas find the primary's host dead and stop their IO threads before its session expires. The failsafe
 /// window then adds no delay.
 #[test]

@@ -153,6 +153,8 @@ rules! {
     Paused,
     /// No primary, just reconnected: wait for a renewal.
     AwaitRenewal,
+    /// No lease, but the primary writes: keep replicating until an election can succeed.
+    AwaitPreVotes,
     /// No primary: clear `topology.primary`.
     ClearPrimary,
     /// Switchover to another server: wait.

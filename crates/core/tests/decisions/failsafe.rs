@@ -412,11 +412,26 @@ fn the_others(case: Add<'_>) {
         back_since(9900, wrote),
     );
     case(
+        Rule::AwaitPreVotes,
+        "settling",
+        "",
+        "after the lease TTL: db3 is registered, but may have lost ZooKeeper too",
+        back_since(10_000, wrote),
+    );
+    let pre_voted = || back_since(10_000, wrote).with(|w| w.publishes_rule("db3", Rule::AwaitPreVotes));
+    case(
         Rule::ClearPrimary,
         "agent_lost",
         "Members",
-        "and no more than the lease TTL",
-        back_since(10_000, wrote),
+        "db3 has pre-voted",
+        pre_voted(),
+    );
+    case(
+        Rule::AwaitPreVotes,
+        "settling",
+        "",
+        "db3 has pre-voted, but cannot vote",
+        pre_voted().with(|w| w.agent("db3").healthy = false),
     );
     let short_lease = |w: &mut World| {
         w.lease().ttl_ms = 4000;

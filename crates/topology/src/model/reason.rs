@@ -125,7 +125,7 @@ reasons! {
     ApplierBroken = ("applier_broken", 40),
     /// Election: waiting because a switchover targets another member.
     HeldBack = ("held_back", 41),
-    /// Election: giving the primary time to renew after a ZooKeeper outage.
+    /// Election: giving the primary time to renew after a ZooKeeper outage, or while too few members could vote.
     Settling = ("settling", 42),
     /// Automatic role changes are paused.
     Paused = ("paused", 43),

@@ -7,7 +7,7 @@ use super::takeover;
 use crate::context::Context;
 use crate::decision::Outcome;
 use crate::durability::history;
-use crate::eligibility::{no_ops, non_sync, policy, problems};
+use crate::eligibility::{candidates, no_ops, non_sync, policy, problems};
 use crate::fencing::failsafe::{Growth, Receiver};
 use crate::local_state::LocalState;
 use crate::message::{describe_errant, incident};
@@ -15,8 +15,10 @@ use crate::model::action::{MysqlKind, Op, Path, Purpose, Record};
 use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
-use crate::model::records::Role;
+use crate::model::records::{Durability, Role};
+use crate::model::rule::Rule;
 use crate::model::server::Health;
+use crate::model::voting::VotingRules;
 use crate::quorum;
 use crate::records::ownership::master_of;
 use crate::records::topology;
@@ -121,12 +123,17 @@ fn grace_period(ctx: &Context<'_>, growth: &Growth, calls: u32) -> Duration {
     }
 
     let grace = intervals.renew() + call_timeout * CALLS_UNDER_FAILSAFE;
-    let max_silence = intervals.heartbeat() * WRITING_FOR_HEARTBEATS;
-    let is_writing = growth.grew().is_some_and(|at| ctx.now.since(at) <= max_silence);
-    if is_writing && let Some((_, session_timeout)) = ctx.connected() {
+    if primary_is_writing(ctx, growth)
+        && let Some((_, session_timeout)) = ctx.connected()
+    {
         return grace.max(session_timeout);
     }
     grace
+}
+
+fn primary_is_writing(ctx: &Context<'_>, growth: &Growth) -> bool {
+    let max_silence = ctx.primary_intervals().heartbeat() * WRITING_FOR_HEARTBEATS;
+    growth.grew().is_some_and(|at| ctx.now.since(at) <= max_silence)
 }
 
 /// After we reconnect, gives the primary time to recreate `master` before an election starts.
@@ -142,6 +149,51 @@ pub(crate) fn await_renewal(ctx: &Context<'_>, receiver: &Receiver) -> Option<Ou
 
     let text = "ZooKeeper or the primary has just become reachable; giving the primary time to renew its lease";
     Some(wait(Reason::Settling, text))
+}
+
+/// Keeps replicating from a primary that writes under the failsafe, until enough members are ready to elect a successor
+/// (`docs/internals/hazards.md#44-fence-without-a-quorum`).
+///
+/// A member's pre-vote is this rule's name in its agent record. The outcome is not urgent, so it is published at once.
+pub(crate) fn await_pre_votes(ctx: &Context<'_>, receiver: &Receiver) -> Option<Outcome> {
+    // Without a published primary, the election has begun already.
+    let primary = ctx.topology()?.record.primary.as_ref()?;
+    if primary == ctx.me() || !lease_has_failsafe(ctx) || !primary_is_writing(ctx, &receiver.growth) {
+        return None;
+    }
+
+    let is_released = ctx.lease_node().is_some_and(|lease| lease.record.released);
+    let is_forced = policy::manual_promotion(ctx).is_some_and(|request| request.record.force);
+    if is_released || is_forced {
+        return None;
+    }
+
+    let durability = ctx.counted_by()?;
+    let ready = durability
+        .sync
+        .iter()
+        .filter(|name| has_pre_voted(ctx, &durability, name))
+        .count();
+    let needed = durability.votes_needed();
+    if ready >= needed {
+        return None;
+    }
+
+    let text = format!(
+        "{primary} has no lease but keeps writing (failover.failsafe); still replicating from it, because only {ready} \
+         of the {needed} members that an election needs are ready to vote"
+    );
+    Some(Outcome::wait(Role::Replica, Reason::Settling, text))
+}
+
+/// Returns whether the member `name` has noticed the loss of the lease, and could cast a vote that counts.
+fn has_pre_voted(ctx: &Context<'_>, durability: &Durability, name: &str) -> bool {
+    let Some(agent) = ctx.agent(name) else { return false };
+    let Some(server) = &agent.server else { return false };
+
+    // A record alone proves nothing. It outlasts its agent's connection by a session timeout.
+    let has_noticed = name == ctx.me() || agent.rule == Rule::AwaitPreVotes.name();
+    has_noticed && candidates::can_vote(ctx, agent) && durability.retains_acked_writes(name, &server.incarnation)
 }
 
 /// The first agent that notices the loss of the primary clears `topology.primary`
