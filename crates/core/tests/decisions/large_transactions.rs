@@ -76,6 +76,20 @@ fn fetch_from_a_voter_that_declined_is_not_interrupted() {
 }
 
 #[test]
+fn fetch_from_the_old_primary_waits_for_the_other_replicas_vote() {
+    let mut world = vacant().lock(1, "db2", 9).lock(2, "db1", 11).only_candidate();
+    world.step();
+
+    advance(&mut world, 4);
+    world.assert_step(&[]);
+    world.clone().lock(3, "db3", 11).assert_step(&["Withdraw"]);
+    world.clone().lock(3, "db3", 9).assert_step(&["Fetch"]);
+
+    advance(&mut world, 1);
+    world.assert_step(&["Fetch"]);
+}
+
+#[test]
 fn fetching_leader_yields_to_a_late_voter() {
     let mut world = start_fetch(behind().after_both_yielded()).lock(5, "db1", 11);
     assert_eq!(names(&world.step()), ["Withdraw"]);

@@ -12,7 +12,7 @@ mod yielding;
 
 use std::time::Duration;
 
-use self::phase::{FENCE_TIMEOUT, IoStopped, PendingFence, Phase, RelayLogApplied, Won};
+use self::phase::{FENCE_TIMEOUT, IoStopped, PendingFence, Phase, RelayLogApplied, VOTE_OVERDUE, Won};
 use self::state::{Candidate, Election, Requeue, WAIT_SLICE, wait};
 use self::yielding::Setback;
 use crate::context::Context;
@@ -47,9 +47,6 @@ const RANK_DELAY: Duration = Duration::from_millis(25);
 
 /// How long a replica keeps its delay or `UNTIL`, in case another voter has the same transactions.
 const KEEP_DELAY_FOR: Duration = Duration::from_secs(2);
-
-/// A member that can vote has done so within this time.
-const VOTE_OVERDUE: Duration = Duration::from_secs(5);
 
 /// The hint for an election that will not end without an operator.
 const BLOCKED_HINT: &str = "restore a missing member, or see 'mysql-ha-agent promote --dry-run --allow-data-loss'";
@@ -167,7 +164,7 @@ fn check<'a>(candidate: Candidate<'a>, election: &mut Election) -> Result<Won<'a
     Ok(Won {
         pause,
         mandate,
-        _caught_up: phase::caught_up(candidate)?,
+        _caught_up: phase::caught_up(candidate, election)?,
         _approved: phase::approved(candidate, election)?,
     })
 }

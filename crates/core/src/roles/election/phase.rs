@@ -26,6 +26,9 @@ use crate::records::topology;
 /// Timeout for fencing the old primary before the IO thread stops. It usually takes about 30 ms.
 pub(super) const FENCE_TIMEOUT: Duration = Duration::from_millis(600);
 
+/// A member that can vote has done so within this time.
+pub(super) const VOTE_OVERDUE: Duration = Duration::from_secs(5);
+
 /// How long the leader waits for votes beyond the quorum, to find the most advanced candidate.
 const VOTE_WAIT: Duration = Duration::from_millis(500);
 
@@ -327,6 +330,12 @@ fn await_likely_voters<'a>(candidate: Candidate<'a>, election: &Election) -> Res
         return Ok(());
     }
 
+    all_likely_voters_voted(candidate)
+}
+
+/// Checks that every member that is likely to vote has done so.
+fn all_likely_voters_voted(candidate: Candidate<'_>) -> Result<(), Phase<'_>> {
+    let ctx = candidate.ctx;
     for agent in ctx.others() {
         if !candidate.has_vote_of(&agent.name) && candidates::is_likely_voter(ctx, agent) {
             return Err(Phase::AwaitingVoter(&agent.name));
@@ -365,7 +374,7 @@ fn check_lag<'a>(candidate: Candidate<'a>, election: &Election) -> Result<(), Ph
 }
 
 /// Checks that the local server has executed its relay log, and then every transaction of every vote.
-pub(super) fn caught_up(candidate: Candidate<'_>) -> Result<CaughtUp, Phase<'_>> {
+pub(super) fn caught_up<'a>(candidate: Candidate<'a>, election: &Election) -> Result<CaughtUp, Phase<'a>> {
     if candidate.may_lead_with_failed_applier() {
         return Ok(CaughtUp(()));
     }
@@ -375,10 +384,26 @@ pub(super) fn caught_up(candidate: Candidate<'_>) -> Result<CaughtUp, Phase<'_>>
 
     let missing = candidate.missing();
     if missing.is_empty() {
-        Ok(CaughtUp(()))
-    } else {
-        Err(Phase::Fetching(RelayLogApplied(()), missing))
+        return Ok(CaughtUp(()));
     }
+
+    await_better_source(candidate, election)?;
+    Err(Phase::Fetching(RelayLogApplied(()), missing))
+}
+
+/// Waits for the other replicas' votes before a fetch from the old primary begins. It may have lost its role to a bad
+/// link. MySQL then needs seconds to stop the fetch, and cannot acknowledge the next primary's commits meanwhile.
+fn await_better_source<'a>(candidate: Candidate<'a>, election: &Election) -> Result<(), Phase<'a>> {
+    let ctx = candidate.ctx;
+    let is_from_old_primary = candidate
+        .source()
+        .is_some_and(|(vote, _)| ctx.last_writer() == Some(&vote.name));
+    let votes_are_overdue = ctx.now >= election.noticed + VOTE_OVERDUE;
+    if !is_from_old_primary || election.fetching.is_some() || votes_are_overdue {
+        return Ok(());
+    }
+
+    all_likely_voters_voted(candidate)
 }
 
 /// Checks the result of `hooks.pre_promote`.
