@@ -433,6 +433,42 @@ fn the_others(case: Add<'_>) {
         "db3 has pre-voted, but cannot vote",
         pre_voted().with(|w| w.agent("db3").healthy = false),
     );
+    case(
+        Rule::AwaitPreVotes,
+        "settling",
+        "",
+        "a stall that the failsafe survives",
+        back_since(10_000, Some(NOW - P)),
+    );
+    case(
+        Rule::ClearPrimary,
+        "agent_lost",
+        "Members",
+        "a longer stall",
+        back_since(10_000, Some(NOW - P - ms(1))),
+    );
+    case(
+        Rule::ClearPrimary,
+        "agent_lost",
+        "Members",
+        "a degraded primary has no failsafe",
+        back_since(10_000, wrote).with(|w| w.topology().durability.degraded = true),
+    );
+    let not_a_voter = || back_since(10_000, None).with(|w| w.agent("db2").healthy = false);
+    case(
+        Rule::AwaitPreVotes,
+        "settling",
+        "",
+        "silence on a server that cannot vote: db3 decides",
+        not_a_voter(),
+    );
+    case(
+        Rule::ClearPrimary,
+        "agent_lost",
+        "Members",
+        "no member can vote",
+        not_a_voter().with(|w| w.agent("db3").healthy = false),
+    );
     let short_lease = |w: &mut World| {
         w.lease().ttl_ms = 4000;
         first_seen(w, NOW - ms(4100));

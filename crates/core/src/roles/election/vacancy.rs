@@ -15,7 +15,7 @@ use crate::model::action::{MysqlKind, Op, Path, Purpose, Record};
 use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
-use crate::model::records::{Durability, Role};
+use crate::model::records::{AgentRecord, Durability, Role};
 use crate::model::rule::Rule;
 use crate::model::server::Health;
 use crate::model::voting::VotingRules;
@@ -123,17 +123,12 @@ fn grace_period(ctx: &Context<'_>, growth: &Growth, calls: u32) -> Duration {
     }
 
     let grace = intervals.renew() + call_timeout * CALLS_UNDER_FAILSAFE;
-    if primary_is_writing(ctx, growth)
-        && let Some((_, session_timeout)) = ctx.connected()
-    {
+    let max_silence = intervals.heartbeat() * WRITING_FOR_HEARTBEATS;
+    let is_writing = growth.grew().is_some_and(|at| ctx.now.since(at) <= max_silence);
+    if is_writing && let Some((_, session_timeout)) = ctx.connected() {
         return grace.max(session_timeout);
     }
     grace
-}
-
-fn primary_is_writing(ctx: &Context<'_>, growth: &Growth) -> bool {
-    let max_silence = ctx.primary_intervals().heartbeat() * WRITING_FOR_HEARTBEATS;
-    growth.grew().is_some_and(|at| ctx.now.since(at) <= max_silence)
 }
 
 /// After we reconnect, gives the primary time to recreate `master` before an election starts.
@@ -151,28 +146,37 @@ pub(crate) fn await_renewal(ctx: &Context<'_>, receiver: &Receiver) -> Option<Ou
     Some(wait(Reason::Settling, text))
 }
 
-/// Keeps replicating from a primary that writes under the failsafe, until enough members are ready to elect a successor
-/// (`docs/internals/hazards.md#44-fence-without-a-quorum`).
+/// Keeps replicating from a primary that may be writing under the failsafe, until enough members are ready to elect a
+/// successor (`docs/internals/hazards.md#44-fence-without-a-quorum`).
 ///
 /// A member's pre-vote is this rule's name in its agent record. The outcome is not urgent, so it is published at once.
 pub(crate) fn await_pre_votes(ctx: &Context<'_>, receiver: &Receiver) -> Option<Outcome> {
     // Without a published primary, the election has begun already.
     let primary = ctx.topology()?.record.primary.as_ref()?;
-    if primary == ctx.me() || !lease_has_failsafe(ctx) || !primary_is_writing(ctx, &receiver.growth) {
-        return None;
-    }
-
-    let is_released = ctx.lease_node().is_some_and(|lease| lease.record.released);
-    let is_forced = policy::manual_promotion(ctx).is_some_and(|request| request.record.force);
-    if is_released || is_forced {
-        return None;
-    }
-
+    let lease = &ctx.lease_node()?.record;
     let durability = ctx.counted_by()?;
-    let ready = durability
-        .sync
+
+    let may_use_failsafe = !lease.released && lease.failsafe_window_ms > 0 && !durability.degraded;
+    let is_forced = policy::manual_promotion(ctx).is_some_and(|request| request.record.force);
+    if primary == ctx.me() || !may_use_failsafe || is_forced {
+        return None;
+    }
+
+    let window = Duration::from_millis(lease.failsafe_window_ms);
+    let is_writing = receiver.growth.grew().is_some_and(|at| ctx.now.since(at) <= window);
+
+    // Silence on a server that cannot vote says little about the primary, so that member leaves it to the voters.
+    let voters = possible_voters(ctx, &durability);
+    let is_voter = voters.iter().any(|agent| agent.name == ctx.me());
+    let leaves_it_to_others = !is_voter && !voters.is_empty();
+    if !is_writing && !leaves_it_to_others {
+        return None;
+    }
+
+    // A record alone proves nothing. It outlasts its agent's connection by a session timeout.
+    let ready = voters
         .iter()
-        .filter(|name| has_pre_voted(ctx, &durability, name))
+        .filter(|agent| agent.name == ctx.me() || agent.rule == Rule::AwaitPreVotes.name())
         .count();
     let needed = durability.votes_needed();
     if ready >= needed {
@@ -180,20 +184,25 @@ pub(crate) fn await_pre_votes(ctx: &Context<'_>, receiver: &Receiver) -> Option<
     }
 
     let text = format!(
-        "{primary} has no lease but keeps writing (failover.failsafe); still replicating from it, because only {ready} \
-         of the {needed} members that an election needs are ready to vote"
+        "{primary} has no lease but may be writing (failover.failsafe); not replacing it until enough members are \
+         ready to vote ({ready} of {needed})"
     );
     Some(Outcome::wait(Role::Replica, Reason::Settling, text))
 }
 
-/// Returns whether the member `name` has noticed the loss of the lease, and could cast a vote that counts.
-fn has_pre_voted(ctx: &Context<'_>, durability: &Durability, name: &str) -> bool {
-    let Some(agent) = ctx.agent(name) else { return false };
-    let Some(server) = &agent.server else { return false };
-
-    // A record alone proves nothing. It outlasts its agent's connection by a session timeout.
-    let has_noticed = name == ctx.me() || agent.rule == Rule::AwaitPreVotes.name();
-    has_noticed && candidates::can_vote(ctx, agent) && durability.retains_acked_writes(name, &server.incarnation)
+/// Returns the registered agents that could cast a vote that counts towards the quorum.
+fn possible_voters<'a>(ctx: &Context<'a>, durability: &Durability) -> Vec<&'a AgentRecord> {
+    let mut voters = Vec::new();
+    for name in &durability.sync {
+        if let Some(agent) = ctx.agent(name)
+            && let Some(server) = &agent.server
+            && candidates::can_vote(ctx, agent)
+            && durability.retains_acked_writes(name, &server.incarnation)
+        {
+            voters.push(agent);
+        }
+    }
+    voters
 }
 
 /// The first agent that notices the loss of the primary clears `topology.primary`
