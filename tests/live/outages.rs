@@ -246,6 +246,8 @@ fn manual_writes_without_zookeeper() {
         bed.writer.wait_for_acknowledged(100).await;
         start_ensemble(cluster);
         db1.start(Kind::Agent);
+        // ZooKeeper returns with the previous agent's record, which says `primary` too.
+        renewed(cluster, 3).await;
         says(cluster, "db1", "primary").await;
         db1.start(Kind::Guard);
         for other in ["db2", "db3"] {
