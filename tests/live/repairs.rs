@@ -15,14 +15,13 @@ const CLEAN_STOP_DELAY: Duration = Duration::from_secs(30);
 const REPAIR_LIMIT: Duration = Duration::from_secs(90);
 
 /// Returns the details of the repair incidents for `host`.
-async fn repairs(cluster: &Cluster, host: &str) -> Vec<String> {
-    let incidents = cluster.tree.children("incidents").await.expect("ZooKeeper answers");
+async fn repairs(cluster: &Cluster, host: &str) -> Result<Vec<String>, String> {
+    let incidents = cluster.tree.children("incidents").await?;
     let of_host = incidents
         .values()
         .filter(|incident| incident["kind"] == "repaired" && incident["subject"] == host);
-    of_host
-        .filter_map(|incident| incident["detail"].as_str().map(str::to_owned))
-        .collect()
+    let details = of_host.filter_map(|incident| incident["detail"].as_str().map(str::to_owned));
+    Ok(details.collect())
 }
 
 /// Waits until `host` replicates from `source` and a repair incident contains `part`.
@@ -32,7 +31,7 @@ async fn repaired(cluster: &Cluster, host: &str, source: &str, part: &str) {
          (SELECT HOST FROM performance_schema.replication_connection_configuration WHERE CHANNEL_NAME=''))";
     wait_for(&format!("{host} is repaired: {part}"), REPAIR_LIMIT, async || {
         let found = cluster.host(host).try_query::<(String,)>(threads).await?;
-        let incidents = repairs(cluster, host).await;
+        let incidents = repairs(cluster, host).await?;
         let runs = found.first().is_some_and(|(found,)| *found == format!("ONON{source}"));
         match runs && incidents.iter().any(|incidents| incidents.contains(part)) {
             true => Ok(()),
@@ -53,7 +52,7 @@ fn stopped_thread_and_wrong_source_are_repaired() {
             .value("SELECT HOST FROM performance_schema.replication_connection_configuration WHERE CHANNEL_NAME=''")
             .await;
         for host in ["db2", "db3"] {
-            assert_eq!(repairs(cluster, host).await, Vec::<String>::new());
+            assert_eq!(repairs(cluster, host).await, Ok(Vec::new()));
         }
         // A cleanly stopped applier is left alone for 30 s. Test the other repairs on db3 meanwhile, even though that
         // blocks commits.
