@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use mysql_ha_agent::os::clock::now;
-use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lasting, lossless, nothing_happened, renewed, says};
-use support::{Cluster, ClusterOptions, Direction, Kind, run};
+use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lasting, lossless, nothing_happened, renewed};
+use support::{Cluster, ClusterOptions, Direction, Kind, run, wait_for};
 
 use super::documented;
 use super::guard::{closes, in_time, lease_of};
@@ -245,10 +245,23 @@ fn manual_writes_without_zookeeper() {
             .await;
         bed.writer.wait_for_acknowledged(100).await;
         start_ensemble(cluster);
+
+        // The guide follows only new lines of the log, because the previous agent has logged the same.
+        let announcements = || {
+            let log = db1.log_tail(Kind::Agent, usize::MAX);
+            log.matches("INFO primary of epoch").count()
+        };
+        let earlier = announcements();
         db1.start(Kind::Agent);
-        // ZooKeeper returns with the previous agent's record, which says `primary` too.
-        renewed(cluster, 3).await;
-        says(cluster, "db1", "primary").await;
+        wait_for("the new agent logs that it is the primary", LIMIT, async || {
+            if announcements() > earlier {
+                Ok(())
+            } else {
+                Err(db1.log_tail(Kind::Agent, 1))
+            }
+        })
+        .await;
+
         db1.start(Kind::Guard);
         for other in ["db2", "db3"] {
             cluster.start_agent(other);
