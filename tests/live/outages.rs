@@ -161,6 +161,44 @@ fn only_one_replica_reaches_zookeeper() {
     });
 }
 
+/// Both replicas can vote, but neither may be promoted, so they must not fence the primary.
+#[test]
+#[ignore = "needs root"]
+fn only_replicas_that_cannot_be_promoted_reach_zookeeper() {
+    run("no_candidate_connected", async |sandbox| {
+        sandbox.require_namespaces();
+        let no_candidate =
+            options()
+                .standalone()
+                .set("db2", "failover.priority", 0)
+                .set("db3", "failover.mode", "manual");
+        let bed = TestBed::start(&sandbox, no_candidate).await;
+        let cut = |cluster: &Cluster| cluster.cut_zookeeper("db1");
+        let heal = |cluster: &Cluster| cluster.heal("db1");
+        assert_outage_is_harmless(bed, cut, heal).await;
+    });
+}
+
+/// In manual mode, the replicas leave a writing primary alone only until an operator asks for a promotion.
+#[test]
+#[ignore = "needs root"]
+fn promote_replaces_a_primary_that_writes_without_zookeeper() {
+    run("promote_without_lease", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, options().standalone().set("*", "failover.mode", "manual")).await;
+        let cluster = &bed.cluster;
+
+        cluster.cut_zookeeper("db1");
+        tokio::time::sleep(T * 2).await;
+        bed.writer.wait_for_acknowledged(100).await;
+
+        cluster.subcommand("db2", &["promote", "db2"]).await.expect_code(0);
+        cluster.heal("db1");
+        at_rest(cluster, "db2").await;
+        bed.end().await;
+    });
+}
+
 /// The replicas find the primary's host dead and stop their IO threads before its session expires. The failsafe
 /// window then adds no delay.
 #[test]

@@ -425,7 +425,7 @@ fn step_without_primary(ctx: &Context<'_>, state: &mut State, local: &mut LocalS
 
     try_rule!(Rule::AwaitRestore, restore::await_new_data(ctx));
     try_rule!(Rule::AwaitRenewal, vacancy::await_renewal(ctx, &local.receiver));
-    try_rule!(Rule::AwaitPreVotes, vacancy::await_pre_votes(ctx, &local.receiver));
+    try_rule!(Rule::AwaitPreVotes, vacancy::await_pre_votes(ctx, local));
     if let Some(handover) = source::pending_handover(ctx, &local.switchover) {
         let outcome = source::await_handover(ctx, state.become_replica(), local, handover);
         return Some(outcome.by(Rule::AwaitHandover));

@@ -8,7 +8,7 @@ use fixtures::world::{
 };
 use mysql_ha_core::model::action::{Action, MysqlAction, MysqlKind, Op, Path, Record};
 use mysql_ha_core::model::facts::IoThread;
-use mysql_ha_core::model::records::{DurabilityMode, Lease, Progress, SwitchoverRequest, Topology};
+use mysql_ha_core::model::records::{DurabilityMode, Lease, Mode, Progress, SwitchoverRequest, Topology};
 use mysql_ha_core::model::rule::Rule;
 use mysql_ha_core::model::server::Heartbeat;
 use mysql_ha_core::model::snapshot::{Node, Session};
@@ -432,6 +432,46 @@ fn the_others(case: Add<'_>) {
         "",
         "db3 has pre-voted, but cannot vote",
         pre_voted().with(|w| w.agent("db3").healthy = false),
+    );
+    let manual = || pre_voted().with(|w| w.view.config.mode = Mode::Manual);
+    case(
+        Rule::AwaitPreVotes,
+        "settling",
+        "",
+        "db3 has pre-voted, but this server is not promoted automatically",
+        manual(),
+    );
+    case(
+        Rule::AwaitPreVotes,
+        "settling",
+        "",
+        "db3 has pre-voted, but this server has priority 0",
+        pre_voted().with(|w| w.view.snapshot.agents.get_mut("db2").unwrap().record.priority = 0),
+    );
+    case(
+        Rule::ClearPrimary,
+        "agent_lost",
+        "Members",
+        "db3 has pre-voted, and the replicas run a newer MySQL than the primary, whose record remains",
+        pre_voted().with(|w| {
+            let primary_record = replica().view.snapshot.agents["db1"].clone();
+            w.view.snapshot.agents.insert("db1".into(), primary_record);
+            w.agent("db2").version = "10.0.1".into();
+            w.agent("db3").version = "10.0.1".into();
+        }),
+    );
+    case(
+        Rule::ClearPrimary,
+        "agent_lost",
+        "Members",
+        "db3 has pre-voted, and an operator asks for a promotion",
+        manual().with(|w| {
+            let promotion = SwitchoverRequest {
+                after_loss: true,
+                ..request(Progress::Requested)
+            };
+            w.view.snapshot.switchover = Node::Present(seen(promotion, 0, Duration::ZERO));
+        }),
     );
     case(
         Rule::AwaitPreVotes,

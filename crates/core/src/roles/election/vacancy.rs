@@ -20,6 +20,7 @@ use crate::model::rule::Rule;
 use crate::model::server::Health;
 use crate::model::voting::VotingRules;
 use crate::quorum;
+use crate::readiness;
 use crate::records::ownership::master_of;
 use crate::records::topology;
 use crate::recovery::restart;
@@ -146,11 +147,11 @@ pub(crate) fn await_renewal(ctx: &Context<'_>, receiver: &Receiver) -> Option<Ou
     Some(wait(Reason::Settling, text))
 }
 
-/// Keeps replicating from a primary that may be writing under the failsafe, until enough members are ready to elect a
-/// successor (`docs/internals/hazards.md#44-fence-without-a-quorum`).
+/// Keeps replicating from a primary that may be writing under the failsafe, until the members that reach ZooKeeper can
+/// elect a successor (`docs/internals/hazards.md#44-fence-without-a-quorum`).
 ///
 /// A member's pre-vote is this rule's name in its agent record. The outcome is not urgent, so it is published at once.
-pub(crate) fn await_pre_votes(ctx: &Context<'_>, receiver: &Receiver) -> Option<Outcome> {
+pub(crate) fn await_pre_votes(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
     // Without a published primary, the election has begun already.
     let primary = ctx.topology()?.record.primary.as_ref()?;
     let lease = &ctx.lease_node()?.record;
@@ -163,7 +164,8 @@ pub(crate) fn await_pre_votes(ctx: &Context<'_>, receiver: &Receiver) -> Option<
     }
 
     let window = Duration::from_millis(lease.failsafe_window_ms);
-    let is_writing = receiver.growth.grew().is_some_and(|at| ctx.now.since(at) <= window);
+    let last_received = local.receiver.growth.grew();
+    let is_writing = last_received.is_some_and(|at| ctx.now.since(at) <= window);
 
     // Silence on a server that cannot vote says little about the primary, so that member leaves it to the voters.
     let voters = possible_voters(ctx, &durability);
@@ -179,15 +181,31 @@ pub(crate) fn await_pre_votes(ctx: &Context<'_>, receiver: &Receiver) -> Option<
         .filter(|agent| agent.name == ctx.me() || agent.rule == Rule::AwaitPreVotes.name())
         .count();
     let needed = durability.votes_needed();
-    if ready >= needed {
-        return None;
-    }
 
-    let text = format!(
-        "{primary} has no lease but may be writing (failover.failsafe); not replacing it until enough members are \
-         ready to vote ({ready} of {needed})"
-    );
+    // Only a member that could win begins the election. The others join it once `topology` has no primary.
+    let awaited = if ready < needed {
+        format!("enough members are ready to vote ({ready} of {needed})")
+    } else if policy::manual_promotion(ctx).is_none() && !may_be_elected(ctx, local, primary) {
+        "a member that can be promoted begins an election".to_owned()
+    } else {
+        return None;
+    };
+
+    let text =
+        format!("{primary} has no lease but may be writing (failover.failsafe); not replacing it until {awaited}");
     Some(Outcome::wait(Role::Replica, Reason::Settling, text))
+}
+
+/// Returns whether an automatic election may promote this server in place of `primary`.
+///
+/// A fast takeover asks for more, because the lease's expiry makes up for one that is left out. Nothing would make up
+/// for an election that is left out, so only a definite obstacle counts here.
+fn may_be_elected(ctx: &Context<'_>, local: &LocalState, primary: &str) -> bool {
+    let Some(topology) = ctx.topology() else { return false };
+    let eligible = readiness::candidates(ctx, &topology.record, primary);
+    let is_eligible = eligible.iter().any(|agent| agent.name == ctx.me());
+
+    is_eligible && policy::promotion_blocker(ctx, &local.epochs).is_none()
 }
 
 /// Returns the registered agents that could cast a vote that counts towards the quorum.
