@@ -392,6 +392,7 @@ pub fn record(name: &str, instance: &str) -> AgentRecord {
         pre_promote: None,
         fast_takeover: false,
         suspects: None,
+        cooled_down_epoch: None,
         non_sync: false,
         replica_source: None,
         never_degrades: false,

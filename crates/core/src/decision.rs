@@ -228,6 +228,8 @@ pub struct Decision {
     pub target_probed_at: Option<Moment>,
     /// The pre-vote for a fast takeover: the `lease` version whose holder is unreachable.
     pub suspects: Option<i32>,
+    /// See `AgentRecord::cooled_down_epoch`.
+    pub cooled_down_epoch: Option<u64>,
     /// Connected semi-sync replicas outside the sync set, if any.
     pub unmanaged: Option<Report>,
     /// The failsafe window to record in the lease. `None` keeps the current value.

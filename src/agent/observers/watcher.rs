@@ -456,6 +456,7 @@ mod tests {
             pre_promote_result: None,
             target_probed_at: None,
             suspects: None,
+            cooled_down_epoch: None,
             unmanaged: None,
             failsafe_window: None,
             acknowledged_until: None,

@@ -379,6 +379,7 @@ impl Controller {
             standby_grace: self.local.witness.grace_left(ctx),
             standby_grace_end: self.local.witness.end_for_holder(ctx),
             suspects,
+            cooled_down_epoch: policy::cooled_down_epoch(ctx, &self.local.epochs),
             outcome,
         }
     }

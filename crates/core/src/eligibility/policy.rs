@@ -14,7 +14,8 @@
 //!
 //! **The cooldown** starts when this agent first sees the epoch become writable. It uses the monotonic clock, because
 //! wall times such as `topology.since` can jump. The start is persisted in `state_dir` for the current boot. If it is
-//! lost, the agent starts counting again, so it may wait up to one cooldown too long but never too short.
+//! lost, or the agent has missed the failover, it counts from a later moment, so it never waits too short. The cooldown
+//! therefore also ends when another agent reports that its own count has run out ([`cooled_down_epoch`]).
 //! It keeps running if a failed primary resumes its role in a new epoch.
 //! Once all members have been back, it no longer applies to a primary that is gone ([`is_cooldown_waived`]).
 //!
@@ -247,11 +248,30 @@ pub(crate) fn cooldown_left(ctx: &Context<'_>, epochs: &Epochs) -> Option<Durati
         return None;
     }
 
-    let ends_at = writable.at + ctx.view.config.cooldown.saturating_sub(writable.failover_age);
-    if ctx.now >= ends_at {
+    let ends_at = cooldown_end(ctx, writable);
+    if ctx.now >= ends_at || has_cooled_down_for_another(ctx, writable.epoch) {
         return None;
     }
     Some(ends_at.until(ctx.now))
+}
+
+/// Returns when the cooldown of `writable` ends by this agent's own count.
+fn cooldown_end(ctx: &Context<'_>, writable: &WritableEpoch) -> Moment {
+    writable.at + ctx.view.config.cooldown.saturating_sub(writable.failover_age)
+}
+
+/// Returns the newest writable epoch, if it had a cooldown that has ended by this agent's own count.
+pub(crate) fn cooled_down_epoch(ctx: &Context<'_>, epochs: &Epochs) -> Option<u64> {
+    let writable = epochs.writable.as_ref()?;
+    let has_ended = writable.failover && ctx.now >= cooldown_end(ctx, writable);
+    has_ended.then_some(writable.epoch)
+}
+
+/// Returns whether another agent has counted out a cooldown in `epoch` that is at least as long as ours.
+fn has_cooled_down_for_another(ctx: &Context<'_>, epoch: u64) -> bool {
+    ctx.others()
+        .filter(|agent| Duration::from_millis(agent.limits.cooldown_ms) >= ctx.view.config.cooldown)
+        .any(|agent| agent.cooled_down_epoch == Some(epoch))
 }
 
 /// Returns whether a primary that has failed, or is suspected, may be replaced during the cooldown: all members have

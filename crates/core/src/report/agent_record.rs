@@ -57,6 +57,7 @@ pub fn agent_record(
         pre_promote: decision.and_then(|decision| decision.pre_promote_result.clone()),
         fast_takeover: config.fast_takeover,
         suspects: decision.and_then(|decision| decision.suspects),
+        cooled_down_epoch: decision.and_then(|decision| decision.cooled_down_epoch),
         non_sync: config.non_sync || decision.is_some_and(|decision| decision.non_sync),
         replica_source: config.replica_source.clone(),
         never_degrades: config.degrade.times.is_none(),

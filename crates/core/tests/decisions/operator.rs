@@ -853,6 +853,24 @@ fn cooldown_is_waived_only_for_a_dead_host_in_a_recovered_cluster() {
     }
 }
 
+/// This agent first saw epoch 7 only 20 s ago.
+#[test]
+fn cooldown_ends_when_another_agent_has_counted_it_out() {
+    for (what, epoch, cooldown_ms, expected) in [
+        ("the same cooldown", 7, 60_000, Rule::Vote),
+        ("a shorter cooldown", 7, 59_000, Rule::AwaitPermission),
+        ("an earlier failover", 6, 60_000, Rule::AwaitPermission),
+    ] {
+        let mut world = lost().with(|w| w.view.config.cooldown = Duration::from_secs(60));
+        failover_seen(&mut world, Duration::from_secs(20));
+
+        let other = &mut world.view.snapshot.agents.get_mut("db3").unwrap().record;
+        other.cooled_down_epoch = Some(epoch);
+        other.limits.cooldown_ms = cooldown_ms;
+        assert_eq!(world.step().rule, expected, "{what}");
+    }
+}
+
 #[test]
 fn only_failovers_to_another_server_count() {
     for (reason, primary_before, counts) in [

@@ -223,6 +223,7 @@ fn random_run(w: &mut World, rng: &mut Rng) -> &'static str {
 }
 
 /// Runs `script`, and prints the trace if it fails.
+#[must_use = "a failure is returned as `None`"]
 fn traced<R>(seed: u64, plan: Plan, script: impl FnOnce(&mut World) -> R) -> Option<R> {
     let mut world = World::scripted(seed, plan);
     let result = catch_unwind(AssertUnwindSafe(|| script(&mut world)));
@@ -296,6 +297,32 @@ fn cooldown_delays_a_dead_host_only_until_all_members_have_been_back() {
         w.check_forecast(Failure::Host)
     });
     assert_eq!(two_dead_hosts, Some("cooldown"));
+}
+
+/// The old primary's host returns after the cooldown, and is then the only candidate.
+#[test]
+fn a_host_that_missed_the_failover_starts_no_cooldown_of_its_own() {
+    let cooldown_ms = 10 * T;
+    let plan = Plan {
+        cooldown: Duration::from_millis(cooldown_ms),
+        ..Plan::three_hosts(DurabilityMode::Async)
+    };
+    let successor = traced(0, plan, |w| {
+        w.start_cluster();
+        w.impair(2, Impairment::PriorityZero);
+        // Otherwise the old primary would return with errant transactions.
+        w.run_until("the replicas have caught up", |w| {
+            let written = w.servers[0].log.len();
+            w.servers.iter().all(|server| server.log.len() == written)
+        });
+        assert_eq!(w.fail_primary(Failure::Host), Some(1));
+
+        w.run_for(cooldown_ms);
+        w.recover();
+        w.settle();
+        w.fail_primary(Failure::Mysqld)
+    });
+    assert_eq!(successor, Some(Some(0)));
 }
 
 /// The lagging candidate fetches from the other replica before its lag is judged.

@@ -91,6 +91,10 @@ pub struct AgentRecord {
     /// The pre-vote for a fast takeover: the `lease` version whose holder this agent finds unreachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspects: Option<i32>,
+    /// The epoch in which this agent has seen `failover.cooldown` run out. An agent that has missed the failover cannot
+    /// tell that from its own clock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cooled_down_epoch: Option<u64>,
     /// `replica.sync` is false, or the member is in maintenance.
     #[serde(default, skip_serializing_if = "is_false")]
     pub non_sync: bool,
