@@ -201,7 +201,8 @@ pub(crate) fn promotion_blocker(ctx: &Context<'_>, epochs: &Epochs) -> Option<Bl
     if let Some(left) = cooldown_left(ctx, epochs)
         && !is_cooldown_waived(ctx)
     {
-        let why = Message::new(describe_cooldown(left)).with_hint("run 'promote NAME' to skip the wait");
+        let hint = "run 'promote NAME' to skip the wait, unless what stopped the primary would stop the next one too";
+        let why = Message::new(describe_cooldown(left)).with_hint(hint);
         return Some((Reason::NotAutomatic, why));
     }
     None
