@@ -14,9 +14,9 @@
 //!
 //! **The cooldown** starts when this agent first sees the epoch become writable. It uses the monotonic clock, because
 //! wall times such as `topology.since` can jump. The start is persisted in `state_dir` for the current boot. If it is
-//! lost, or the agent has missed the failover, it counts from a later moment, so it never waits too short. The cooldown
-//! therefore also ends when another agent reports that its own count has run out ([`cooled_down_epoch`]).
-//! It keeps running if a failed primary resumes its role in a new epoch.
+//! lost, or the agent has missed the failover, it counts from a later moment. That count is too long, never too short.
+//! To limit the extra wait, it also ends when another agent reports that its count has run out ([`cooled_down_epoch`]).
+//! The cooldown keeps running if a failed primary resumes its role in a new epoch.
 //! Once all members have been back, it no longer applies to a primary that is gone ([`is_cooldown_waived`]).
 //!
 //! **A pause** takes effect once the primary's *lease* records it. That lease lasts as long as the pause (`ttl_ms`), so
@@ -53,7 +53,7 @@ use crate::context::Context;
 use crate::lease::PauseTerm;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
-use crate::model::records::{Lease, Mode, Pause, Progress, SwitchoverRequest};
+use crate::model::records::{Lease, Mode, Pause, Progress, SwitchoverRequest, Topology};
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
 
@@ -249,7 +249,7 @@ pub(crate) fn cooldown_left(ctx: &Context<'_>, epochs: &Epochs) -> Option<Durati
         return None;
     }
 
-    let ends_at = cooldown_end(ctx, writable);
+    let ends_at = own_count_end(ctx, writable);
     if ctx.now >= ends_at || has_cooled_down_for_another(ctx, writable.epoch) {
         return None;
     }
@@ -257,14 +257,14 @@ pub(crate) fn cooldown_left(ctx: &Context<'_>, epochs: &Epochs) -> Option<Durati
 }
 
 /// Returns when the cooldown of `writable` ends by this agent's own count.
-fn cooldown_end(ctx: &Context<'_>, writable: &WritableEpoch) -> Moment {
+fn own_count_end(ctx: &Context<'_>, writable: &WritableEpoch) -> Moment {
     writable.at + ctx.view.config.cooldown.saturating_sub(writable.failover_age)
 }
 
 /// Returns the newest writable epoch, if it had a cooldown that has ended by this agent's own count.
 pub(crate) fn cooled_down_epoch(ctx: &Context<'_>, epochs: &Epochs) -> Option<u64> {
     let writable = epochs.writable.as_ref()?;
-    let has_ended = writable.failover && ctx.now >= cooldown_end(ctx, writable);
+    let has_ended = writable.failover && ctx.now >= own_count_end(ctx, writable);
     has_ended.then_some(writable.epoch)
 }
 
@@ -337,6 +337,7 @@ pub(crate) fn record_writable_epoch(ctx: &Context<'_>, epochs: &mut Epochs) {
     // A failed primary that resumes its role neither starts nor ends a cooldown.
     if let Some(previous) = previous
         && primary == Some(&previous.primary)
+        && !may_have_missed_failover(topology, previous)
     {
         writable.failover &= previous.failover;
         if writable.failover {
@@ -344,6 +345,11 @@ pub(crate) fn record_writable_epoch(ctx: &Context<'_>, epochs: &mut Epochs) {
         }
     }
     epochs.writable = Some(writable);
+}
+
+/// Returns whether the role may have left and come back by a failover, in epochs that this agent has not seen writable.
+fn may_have_missed_failover(topology: &Topology, previous: &WritableEpoch) -> bool {
+    topology.epoch > previous.epoch + 1 && topology.failed_over_at.is_some()
 }
 
 /// Returns the newest writable epoch, if this agent saw it before the latest reading of its server.

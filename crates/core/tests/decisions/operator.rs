@@ -927,6 +927,38 @@ fn resumed_role_neither_ends_nor_extends_the_cooldown() {
     }
 }
 
+/// This agent last saw db1 as the primary of epoch 5, long ago. In epoch 6, another server may have had the role.
+#[test]
+fn a_missed_epoch_can_hide_a_failover() {
+    for (was_failover, has_failed_over, expected) in [
+        (true, true, Rule::AwaitPermission),
+        (false, true, Rule::AwaitPermission),
+        (false, false, Rule::Vote),
+    ] {
+        let what = format!("epoch 5 by failover: {was_failover}, epoch 7: {has_failed_over}");
+        let cooldown = Duration::from_secs(60);
+        let previous = WritableEpoch {
+            epoch: 5,
+            primary: "db1".into(),
+            at: NOW - 2 * cooldown,
+            failover: was_failover,
+            failover_age: Duration::ZERO,
+        };
+        let mut returned = replica().with(|w| {
+            w.view.config.cooldown = cooldown;
+            w.topology().reason = Reason::MysqlDown;
+            w.topology().failed_over_at = has_failed_over.then(Wall::default);
+        });
+        returned.restart_with(|files| files.writable_epoch = Some(previous));
+        assert_eq!(returned.step().cooled_down_epoch, None, "{what}");
+
+        let observed = returned.controller.persisted().writable_epoch;
+        let mut world = lost().with(|w| w.view.config.cooldown = cooldown);
+        world.restart_with(|files| files.writable_epoch = observed);
+        assert_eq!(world.step().rule, expected, "{what}");
+    }
+}
+
 /// A mysqld restart during a pause resets `since` in the same epoch. Here it is 5 s old, and the failover 78 s.
 #[test]
 fn status_counts_the_cooldown_from_the_failover() {
