@@ -33,8 +33,8 @@
 //! 8. **Only the primary loses ZooKeeper.** It cannot tell this from an outage, and would notice the election only by
 //!    missing acknowledgements. Its fence would block on those commits, which the successor would then lack.
 //!    So a replica first fences it remotely, with a timeout, while still acknowledging (`FenceBeforeVoting`). Commits
-//!    in flight then finish normally. If that fence fails, P prevents a second writer. Replicas that cannot elect a
-//!    successor do not fence it, and keep acknowledging (`AwaitPreVotes`).
+//!    in flight then finish normally. If that fence fails, P prevents a second writer. Without a quorum or a
+//!    candidate, replicas that receive its transactions do not fence it, and keep acknowledging (`AwaitPreVotes`).
 //! 9. **The primary's agent re-enables writes after a remote fence.** That needs a valid lease (`PrimaryReadOnly`,
 //!    `EnableWrites`), not just acknowledgements. A remote fence therefore replaces the wait for P only if it started
 //!    after the lease expired. It leaves `offline_mode` on, which lets the agent tell it from an operator's read-only.

@@ -153,7 +153,7 @@ rules! {
     Paused,
     /// No primary, just reconnected: wait for a renewal.
     AwaitRenewal,
-    /// No lease, but the primary writes: keep replicating until an election can succeed.
+    /// No lease, but the primary writes: keep replicating until a quorum and a candidate are ready.
     AwaitPreVotes,
     /// No primary: clear `topology.primary`.
     ClearPrimary,

@@ -147,8 +147,8 @@ pub(crate) fn await_renewal(ctx: &Context<'_>, receiver: &Receiver) -> Option<Ou
     Some(wait(Reason::Settling, text))
 }
 
-/// Keeps replicating from a primary that may be writing under the failsafe, until the members that reach ZooKeeper can
-/// elect a successor (`docs/internals/hazards.md#44-fence-without-a-quorum`).
+/// Keeps replicating from a primary that may be writing under the failsafe, until a quorum is ready to vote and one
+/// member may be promoted (`docs/internals/hazards.md#44-fence-without-a-quorum`).
 ///
 /// A member's pre-vote is this rule's name in its agent record. The outcome is not urgent, so it is published at once.
 pub(crate) fn await_pre_votes(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
@@ -183,23 +183,24 @@ pub(crate) fn await_pre_votes(ctx: &Context<'_>, local: &LocalState) -> Option<O
     let needed = durability.votes_needed();
 
     // Only a member that could win begins the election. The others join it once `topology` has no primary.
-    let awaited = if ready < needed {
-        format!("enough members are ready to vote ({ready} of {needed})")
+    let waiting = format!("{primary} has no lease but may be writing (failover.failsafe); not replacing it until");
+    let why = if ready < needed {
+        Message::new(format!(
+            "{waiting} enough members are ready to vote ({ready} of {needed})"
+        ))
     } else if policy::manual_promotion(ctx).is_none() && !may_be_elected(ctx, local, primary) {
-        "a member that can be promoted begins an election".to_owned()
+        let hint = format!("check the agent of {primary} and its connection to ZooKeeper, or run 'promote NAME'");
+        Message::new(format!("{waiting} a member that can be promoted begins an election")).with_hint(hint)
     } else {
         return None;
     };
-
-    let text =
-        format!("{primary} has no lease but may be writing (failover.failsafe); not replacing it until {awaited}");
-    Some(Outcome::wait(Role::Replica, Reason::Settling, text))
+    Some(Outcome::wait(Role::Replica, Reason::Settling, why))
 }
 
 /// Returns whether an automatic election may promote this server in place of `primary`.
 ///
-/// A fast takeover asks for more, because the lease's expiry makes up for one that is left out. Nothing would make up
-/// for an election that is left out, so only a definite obstacle counts here.
+/// Only a definite obstacle counts, because a wrong "no" would prevent the failover for good. The check before a fast
+/// takeover is stricter: after a wrong "no" there, the failover still happens when the lease expires.
 fn may_be_elected(ctx: &Context<'_>, local: &LocalState, primary: &str) -> bool {
     let Some(topology) = ctx.topology() else { return false };
     let eligible = readiness::candidates(ctx, &topology.record, primary);
