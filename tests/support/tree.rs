@@ -15,6 +15,9 @@ use super::checks::wait_for;
 /// The timeout for one call. The client would otherwise wait indefinitely for a connection.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a member of an ensemble may be silent before the client tries the next one.
+const MEMBER_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// How long to retry a write while a ZooKeeper member is stalled.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -203,9 +206,16 @@ impl Tree {
             return Ok(client.clone());
         }
 
+        // Leaving a slow member helps only if there is another one.
+        let has_other_members = self.members.contains(',');
+        let connection_timeout = if has_other_members {
+            MEMBER_TIMEOUT
+        } else {
+            CALL_TIMEOUT
+        };
         let mut connector = Client::connector()
             .with_session_timeout(Duration::from_secs(10))
-            .with_connection_timeout(Duration::from_millis(500));
+            .with_connection_timeout(connection_timeout);
         if let Some((user, password)) = &self.auth {
             for password in [password].into_iter().chain(&self.second_password) {
                 connector = connector.with_auth("digest", format!("{user}:{password}").as_bytes());
