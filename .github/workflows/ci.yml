@@ -15,7 +15,7 @@ jobs:
     timeout-minutes: 35
     # The tests install from Debian, and create network namespaces and mounts as root.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4

@@ -19,7 +19,7 @@ jobs:
     timeout-minutes: 75
     # The tests install from Debian, and create network namespaces and mounts as root.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
@@ -27,6 +27,9 @@ jobs:
           # The rolling upgrade builds an earlier release.
           fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - run: git config --global --add safe.directory "$PWD"
       - uses: Swatinem/rust-cache@v2
         with:
@@ -48,7 +51,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 90
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4

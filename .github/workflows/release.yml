@@ -13,6 +13,7 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
+      - run: rustup update stable
       # No cache: a release is built only from its sources.
       - run: packaging/release "${GITHUB_REF_NAME#v}"
       - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file target/dist.md target/dist/*

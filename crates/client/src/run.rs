@@ -209,6 +209,10 @@ where
 }
 
 /// Runs and commits `work` once. A failure includes the connection, unless the closure kept it.
+#[expect(
+    clippy::result_large_err,
+    reason = "the connection is moved back, as it was moved in"
+)]
 async fn attempt<T, F>(
     mut connection: Connection,
     work: &mut impl FnMut(Transaction) -> F,

@@ -54,14 +54,13 @@ pub(super) fn duplicate_uuid(ctx: &Context<'_>) -> Option<Outcome> {
 
     let why = if let Some(duplicate) = findings::duplicate_uuid(ctx.others(), uuid) {
         duplicate
-    } else if let Some(name) = other_member {
+    } else {
+        let name = other_member?;
         let hint = format!(
             "if this server was renamed, set name: {name} in agent.yaml; otherwise {}",
             findings::NEW_UUID
         );
         Message::new(format!("server_uuid {uuid} is already used by {name}")).with_hint(hint)
-    } else {
-        return None;
     };
     Some(refuse(Reason::DuplicateUuid, why.and("nothing was changed")))
 }

@@ -148,8 +148,8 @@ mod tests {
                 now = start + step * 500;
                 let acks = AckState {
                     report_age: REPORT_AGE,
-                    acknowledged: Some(at(now)).filter(|_| *ok && !degraded),
-                    missing: Some(at(start)).filter(|_| !*ok && !degraded),
+                    acknowledged: (*ok && !degraded).then(|| at(now)),
+                    missing: (!*ok && !degraded).then(|| at(start)),
                     executed: &GtidSet::new(),
                 };
                 counters.observe(POLICY, degraded, acks, |_| *ok, at(now));

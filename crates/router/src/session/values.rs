@@ -82,11 +82,11 @@ impl Literal {
 /// Returns the values in the result of a [`select`]. Returns `None` if it has no row, or if a value cannot be written
 /// as SQL.
 pub(super) fn literals(result: &Rows) -> Option<Vec<Literal>> {
-    let column_groups = result.columns.chunks_exact(COLUMNS_PER_VALUE);
-    let value_groups = result.rows.first()?.chunks_exact(COLUMNS_PER_VALUE);
+    let (column_groups, _) = result.columns.as_chunks::<COLUMNS_PER_VALUE>();
+    let (value_groups, _) = result.rows.first()?.as_chunks::<COLUMNS_PER_VALUE>();
 
     let mut literals = Vec::new();
-    for (columns, values) in column_groups.zip(value_groups) {
+    for (columns, values) in column_groups.iter().zip(value_groups) {
         let bytes = values[1].clone();
         let collation = unquoted_sql(&values[2])?;
         let steps = assignment_steps(&columns[0], &bytes, &collation)?;

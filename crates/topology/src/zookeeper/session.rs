@@ -3,7 +3,6 @@
 //! Each connection uses a new client (`super::engine`) that resumes the session. Callers must therefore not keep a
 //! client. They get the current [`LiveSession`] before each operation.
 
-use std::convert::Infallible;
 use std::fmt;
 use std::future::Future;
 use std::sync::{Arc, Weak};
@@ -261,7 +260,7 @@ impl LiveSession {
             biased;
             answered = timeout(self.limit.length(), call) => answered,
             () = self.later_call_answered() => return Err(CallError::ReplyDropped),
-            never = self.report_while_slow() => match never {},
+            never = self.report_while_slow() => never,
         };
 
         match answered {
@@ -283,11 +282,11 @@ impl LiveSession {
 
     /// Keeps recording that a [patient](Self::patient) call is waiting. If the connection ends meanwhile, it has
     /// probably timed out. The crate does not tell that from a connection that was closed.
-    async fn report_while_slow(&self) -> Infallible {
+    async fn report_while_slow(&self) -> ! {
         // Only the lease holder gets a longer connection timeout. A replica that stayed connected to a slow ensemble
         // while the primary cannot would take the primary for lost.
         if matches!(self.limit, Limit::OpTimeout(_)) {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         }
 
         loop {
