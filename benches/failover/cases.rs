@@ -378,9 +378,9 @@ pub(crate) async fn random_phase() {
 /// Returns the longest gap between responses that ends at or after `since`.
 fn longest_pause(answers: &[Instant], since: Instant) -> Duration {
     let pauses = answers
-        .windows(2)
-        .filter(|pair| pair[1] >= since)
-        .map(|pair| pair[1] - pair[0]);
+        .array_windows()
+        .filter(|[_, later]| *later >= since)
+        .map(|&[earlier, later]| later - earlier);
     pauses.max().unwrap_or_default()
 }
 

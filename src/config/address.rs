@@ -110,7 +110,7 @@ fn parse_address(text: &str) -> Result<HostPort, SyntaxError> {
     }
     let (host, port) = text.rsplit_once(':').ok_or(SyntaxError::NoPort)?;
 
-    let in_brackets = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    let in_brackets = host.strip_circumfix('[', ']');
     let host = match in_brackets {
         Some(address) if address.parse::<Ipv6Addr>().is_ok() => address,
         Some(_) => return Err(SyntaxError::InvalidIpv6),

@@ -1,6 +1,5 @@
 //! `container dump` and `container load` (`docs/guides/backup.md#in-containers`).
 
-use std::convert::Infallible;
 use std::io::{self, IsTerminal};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -28,7 +27,7 @@ const POLL: Duration = Duration::from_millis(300);
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Prints a dump of this server, in place of this process.
-pub(crate) fn dump() -> Result<Infallible, Message> {
+pub(crate) fn dump() -> Result<!, Message> {
     let mut mysqldump = client::tool("mysqldump", &observe::config()?)?;
     mysqldump.args([
         "--all-databases",

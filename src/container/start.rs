@@ -1,6 +1,5 @@
 //! `container start`: prepares the data directory, and becomes the stock image's entry point.
 
-use std::convert::Infallible;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
@@ -29,7 +28,7 @@ const BACKUP_OPTIONS: [&str; 2] = ["--skip-replica-start", "--event-scheduler=OF
 const LOCK_POLL: Duration = Duration::from_millis(100);
 
 /// Starts mysqld with `options`, in place of this process.
-pub(crate) fn start(options: &[String]) -> Result<Infallible, Message> {
+pub(crate) fn start(options: &[String]) -> Result<!, Message> {
     let config = observe::config()?;
     let mut stock = Command::new(STOCK_ENTRY_POINT);
     stock.arg("mysqld").args(options);

@@ -1,6 +1,5 @@
 //! Server-sent events, as defined in the HTML standard.
 
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -47,9 +46,9 @@ async fn next_chunk(values: &mut watch::Receiver<String>) -> Option<String> {
 
 impl hyper::body::Body for Body {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
-    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         match self.get_mut() {
             Self::Page(page) => Pin::new(page).poll_frame(context),
             Self::Events(events) => {

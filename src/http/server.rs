@@ -17,7 +17,6 @@
 //! [`crate::agent`] runs the server on its own thread and runtime, so a flood cannot delay the control loop.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -278,7 +277,7 @@ async fn answer_request(
         if matches!(response.body(), Body::Events(_)) {
             progress.streaming.store(true, Ordering::Release);
         }
-        std::future::ready(Ok::<_, Infallible>(response))
+        std::future::ready(Ok::<_, !>(response))
     });
 
     // Wait for input first: hyper allocates 16 KB of buffers, which an idle client does not need.

@@ -155,7 +155,7 @@ impl Tokens<'_> {
     fn identifier(&mut self) -> Option<String> {
         let token = self.rest.next()?;
         for quote in ["`", "\"", "'"] {
-            if let Some(name) = token.strip_prefix(quote).and_then(|rest| rest.strip_suffix(quote)) {
+            if let Some(name) = token.strip_circumfix(quote, quote) {
                 return Some(name.replace(&quote.repeat(2), quote));
             }
         }

@@ -164,7 +164,7 @@ fn status_without_zookeeper_shows_the_lease_file() {
     );
     let state = LeaseState {
         sequence: 1,
-        until: Some(clock::now() + std::time::Duration::from_secs(600)),
+        until: Some(clock::now() + std::time::Duration::from_mins(10)),
         pid: 1,
         budget: None,
         boot_id: clock::boot_id().expect("the boot id is readable"),
@@ -287,7 +287,7 @@ fn reports_a_read_only_state_dir() {
     let (folder, file) = folder(&FILE.replace("lossless", "lossless, mode: observe"));
     let boot_id = clock::boot_id().expect("the boot id is readable");
     let lease = LeaseFile::open(&LeaseFile::path_in(folder.path(), "c", "db1"), &boot_id, "agent");
-    let until = clock::now() + std::time::Duration::from_secs(600);
+    let until = clock::now() + std::time::Duration::from_mins(10);
     lease
         .and_then(|mut lease| lease.write(Some(until)))
         .expect("the file is writable");

@@ -114,9 +114,7 @@ fn a_wrong_file_and_an_eviction_are_left_alone() {
             cluster.options.account("db3")
         );
         support::wait_for("db3 is evicted", LIMIT, async || {
-            (db1.value::<String>(&locked).await == "Y")
-                .then_some(())
-                .ok_or_else(|| "not yet".to_owned())
+            (db1.value::<String>(&locked).await == "Y").ok_or_else(|| "not yet".to_owned())
         })
         .await;
         let (lift, restore) = (
@@ -180,11 +178,7 @@ fn mistyped_password_is_refused_while_the_other_host_is_down() {
         cluster.start_agent("db1");
         support::wait_for("only the restarted agent is a witness", LIMIT, async || {
             let refused = init(cluster, "db1").await.expect_code(5);
-            refused
-                .stderr
-                .contains("no other agent confirms")
-                .then_some(())
-                .ok_or(refused.stderr)
+            refused.stderr.contains("no other agent confirms").ok_or(refused.stderr)
         })
         .await;
     });

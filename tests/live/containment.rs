@@ -71,7 +71,7 @@ fn a_restarted_agent_resumes_what_the_guard_has_contained() {
 
         db1.start(Kind::Agent);
         wait_for("db1 is writable", LIMIT, async || {
-            db1.is_writable().await?.then_some(()).ok_or("no".into())
+            db1.is_writable().await?.ok_or("no".into())
         })
         .await;
         ["db2", "db3"].into_iter().for_each(|name| cluster.thaw_host(name));

@@ -300,7 +300,7 @@ fn sessions_of_a_router_without_zookeeper_do_not_stay_on_the_old_primary() {
         let mut idle = connect().await;
         let reader = tokio::spawn(repeat(connect().await, "SELECT COUNT(*) FROM writes"));
         tokio::spawn(repeat(connect().await, "INSERT INTO writes () VALUES ()"));
-        round_trip.send_replace(Duration::from_secs(3600));
+        round_trip.send_replace(Duration::from_hours(1));
         cluster.subcommand("db2", &["promote", "db2"]).await.expect_code(0);
         wait_for(
             "db1 has no session of the router",

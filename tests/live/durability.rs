@@ -125,7 +125,7 @@ fn blocks_without_degrading_until_a_replica_returns() {
         // The client must not time out, because its next write would do the marker's job.
         let patient = WriterOptions {
             rate: Some(100),
-            timeout: Duration::from_secs(600),
+            timeout: Duration::from_mins(10),
             ..WriterOptions::default()
         };
         let bed = TestBed::with(cluster, patient).await;

@@ -165,7 +165,7 @@ fn election_interrupts_a_replica_that_waits_for_the_lost_primary() {
         db3.execute(&["STOP REPLICA IO_THREAD", "CHANGE REPLICATION SOURCE TO SOURCE_PORT = 1"])
             .await;
         wait_for("db3 announces a repair", LIMIT, async || {
-            log().contains("repairing in 2 s").then_some(()).ok_or_else(log)
+            log().contains("repairing in 2 s").ok_or_else(log)
         })
         .await;
         // The repair logs nothing when it begins.

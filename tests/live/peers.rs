@@ -17,10 +17,7 @@ use support::{Cluster, Kind, MYSQL_PORT, run, wait_for};
 use zookeeper_client::{Acls, CreateMode, Error};
 
 async fn wait_until(what: &str, condition: impl Fn() -> bool) {
-    wait_for(what, LIMIT, async || {
-        condition().then_some(()).ok_or_else(|| "not yet".to_owned())
-    })
-    .await;
+    wait_for(what, LIMIT, async || condition().ok_or_else(|| "not yet".to_owned())).await;
 }
 
 /// Returns the findings of `check` on db1, by rule.
@@ -164,9 +161,7 @@ async fn corrupt_records(cluster: &Cluster) {
         for node in ["agents/db1", "agents/db2", "agents/db3"] {
             let before = record(node).await;
             wait_for("the agent publishes again", LIMIT, async || {
-                (record(node).await["at"] != before["at"])
-                    .then_some(())
-                    .ok_or_else(|| before.to_string())
+                (record(node).await["at"] != before["at"]).ok_or_else(|| before.to_string())
             })
             .await;
         }
@@ -210,9 +205,7 @@ fn authentication_is_enabled_one_agent_at_a_time() {
         let started = Instant::now();
         wait_for("the ACLs are repaired", LIMIT, async || {
             let finding = &check(cluster).await["zookeeper-acl"];
-            (finding["verdict"] == "pass")
-                .then_some(())
-                .ok_or_else(|| finding.to_string())
+            (finding["verdict"] == "pass").ok_or_else(|| finding.to_string())
         })
         .await;
         println!("ACLs repaired {:?} after the last restart", started.elapsed());

@@ -359,7 +359,7 @@ fn a_server_from_a_dump_without_the_heartbeat_table_joins() {
             .await;
         wait_for("the rows are back", LIMIT, async || {
             let count: u64 = db1.value("SELECT COUNT(*) FROM mysql_ha.heartbeat").await;
-            (count == 33).then_some(()).ok_or(count.to_string())
+            (count == 33).ok_or(count.to_string())
         })
         .await;
         let executed: String = db1.value("SELECT @@global.gtid_executed").await;
@@ -367,7 +367,7 @@ fn a_server_from_a_dump_without_the_heartbeat_table_joins() {
             let has_all: bool = db3
                 .value(&format!("SELECT GTID_SUBSET('{executed}', @@global.gtid_executed)"))
                 .await;
-            has_all.then_some(()).ok_or(executed.clone())
+            has_all.ok_or(executed.clone())
         })
         .await;
 

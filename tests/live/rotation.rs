@@ -290,10 +290,7 @@ fn only_passwords_that_nothing_uses_are_revoked() {
                 wait_for("db3 has published its login", LIMIT, async || {
                     let output = rotate(cluster, "db2", "--finish --dry-run").await;
                     let text = if code == 0 { "Dry run" } else { "on db3 does not use" };
-                    format!("{output:?}")
-                        .contains(text)
-                        .then_some(())
-                        .ok_or(format!("{output:?}"))
+                    format!("{output:?}").contains(text).ok_or(format!("{output:?}"))
                 })
                 .await;
                 rotate(cluster, "db1", "--dry-run").await.expect_code(code);

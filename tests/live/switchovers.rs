@@ -386,7 +386,6 @@ fn upkeep_continues_while_a_switchover_waits() {
             wait_for("semi-sync is on again", LIMIT, async || {
                 db1.value::<bool>("SELECT @@rpl_semi_sync_source_enabled")
                     .await
-                    .then_some(())
                     .ok_or(String::new())
             })
             .await;

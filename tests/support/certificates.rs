@@ -36,12 +36,12 @@ impl Authority {
 
     /// Issues a certificate for these names and addresses that is valid for a year.
     pub fn sign(&self, names: &[&str]) -> Signed {
-        self.sign_until(names, SystemTime::now() + Duration::from_secs(365 * 24 * 3600))
+        self.sign_until(names, SystemTime::now() + Duration::from_hours(365 * 24))
     }
 
     /// Issues an expired certificate.
     pub fn sign_expired(&self, names: &[&str]) -> Signed {
-        self.sign_until(names, SystemTime::now() - Duration::from_secs(24 * 3600))
+        self.sign_until(names, SystemTime::now() - Duration::from_hours(24))
     }
 
     /// Issues a certificate that expires at `end`.

@@ -122,13 +122,7 @@ impl Written {
         times.push(self.ended);
         times.sort();
 
-        times
-            .windows(2)
-            .map(|pair| Gap {
-                from: pair[0],
-                to: pair[1],
-            })
-            .collect()
+        times.array_windows().map(|&[from, to]| Gap { from, to }).collect()
     }
 
     /// Returns the gap that ended with the first acknowledgement from `host` after `since`. Returns `None` if there is

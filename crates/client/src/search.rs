@@ -18,7 +18,7 @@ use super::watcher::ZkWatcher;
 /// The timeout per attempt. `mysql_async` has none, and a stalled server accepts but never responds.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The cap on an unlimited timeout.
-const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
+const MAX_TIMEOUT: Duration = Duration::from_hours(365 * 24);
 /// The retry delay while `topology` is unchanged. The server may have just died, or not accept clients yet.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// The polling interval for replica lag, which changes without a `topology` update.

@@ -30,7 +30,7 @@ const REFUSE_TIMEOUT: Duration = Duration::from_secs(1);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// `route.wait` for binary log clients. Debezium stops for good when it is refused, so its own timeout decides.
-const STREAM_WAIT: Duration = Duration::from_secs(24 * 60 * 60);
+const STREAM_WAIT: Duration = Duration::from_hours(24);
 
 /// The longest message, in bytes, that clients show in full.
 const MAX_MESSAGE_BYTES: usize = 500;
@@ -285,9 +285,7 @@ impl Port {
 
 /// Encodes an error packet. It has no SQLSTATE, because that is negotiated in the handshake.
 fn refusal(code: u16, text: &str) -> Vec<u8> {
-    let end = (0..=MAX_MESSAGE_BYTES)
-        .rfind(|end| text.is_char_boundary(*end))
-        .unwrap_or(0);
+    let end = text.floor_char_boundary(MAX_MESSAGE_BYTES);
     let truncated = &text.as_bytes()[..end];
 
     let payload = [&[ERR][..], &code.to_le_bytes(), truncated].concat();

@@ -182,7 +182,7 @@ pub(crate) fn logins(config: &Config) -> Vec<Auth> {
 }
 
 /// Interval for pruning `history` and `incidents`.
-const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
+const PRUNE_INTERVAL: Duration = Duration::from_hours(1);
 /// The interval while more may remain. Each pass removes a limited batch.
 const PRUNE_BATCH_INTERVAL: Duration = Duration::from_secs(10);
 

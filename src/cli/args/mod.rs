@@ -464,7 +464,7 @@ mod tests {
         };
         assert_eq!(
             (length, reason.as_deref()),
-            (Some(Duration::from_secs(3600)), Some("disk"))
+            (Some(Duration::from_hours(1)), Some("disk"))
         );
         assert!(parse("pause --reason \x1b[2J").is_err());
     }

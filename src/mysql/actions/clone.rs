@@ -22,10 +22,10 @@ use mysql_ha_core::model::rejoin::{CloneState, CloneStatus};
 /// Timeout for CLONE to report its start. It first connects to the donor and validates it.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for dropping the local data. `super_read_only` must stay off until then (observed on 9.7).
-const DROP_TIMEOUT: Duration = Duration::from_secs(600);
+const DROP_TIMEOUT: Duration = Duration::from_mins(10);
 const POLL: Duration = Duration::from_millis(5);
 /// Timeout for the whole clone, unlimited in practice.
-const CLONE_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
+const CLONE_TIMEOUT: Duration = Duration::from_hours(30 * 24);
 /// `ER_RESTART_SERVER_FAILED`: the clone is complete, but mysqld exits because no supervisor restarts it.
 const RESTART_FAILED: u16 = 3707;
 

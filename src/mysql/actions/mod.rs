@@ -273,7 +273,7 @@ impl Control {
 
     /// Commits a marker in the background, because it may block on semi-sync like any other commit.
     async fn commit_marker(&mut self) -> Result<ActionResult, ControlError> {
-        const COMMIT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+        const COMMIT_TIMEOUT: Duration = Duration::from_hours(24);
 
         let sql = heartbeat_table::marker(&self.settings.schema);
         let mut conn = LazyConnection::without_lock_timeout(self.conn.target().clone());

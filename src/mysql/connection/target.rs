@@ -63,7 +63,7 @@ impl Location {
         let invalid = || BadAddress(address.to_owned());
 
         let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
-        let in_brackets = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+        let in_brackets = host.strip_circumfix('[', ']');
         let host = in_brackets.unwrap_or(host);
         let port: u16 = port.parse().map_err(|_| invalid())?;
         if host.is_empty() || port == 0 {

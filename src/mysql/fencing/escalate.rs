@@ -1,6 +1,5 @@
 //! Fences the local server within a time budget. [`mysql_ha_core::fencing::escalation`] defines the escalation steps.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -126,7 +125,7 @@ impl Fence {
         let mut stalled = Duration::ZERO;
         let fenced = tokio::select! {
             biased;
-            never = count_stalls(&mut stalled) => match never {},
+            never = count_stalls(&mut stalled) => never,
             fenced = self.disable_writes(attempt, needed, report) => fenced,
         };
 
@@ -208,7 +207,7 @@ impl Fence {
 }
 
 /// Adds up the time for which this process does not run, as on a paused VM.
-async fn count_stalls(total: &mut Duration) -> Infallible {
+async fn count_stalls(total: &mut Duration) -> ! {
     const TICK: Duration = Duration::from_millis(20);
 
     loop {

@@ -42,7 +42,7 @@ use mysql_ha_core::model::server::Heartbeat;
 use mysql_ha_core::model::time::Moment;
 
 /// Timeout for probe writes. In practice they wait until they finish or are killed.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
+const WRITE_TIMEOUT: Duration = Duration::from_hours(365 * 24);
 /// How long a read may stay in flight before its connection is replaced.
 const READ_LIMIT: Duration = Duration::from_secs(60);
 /// How many probes may wait for the same login. A login that races with `offline_mode` can hang for good.

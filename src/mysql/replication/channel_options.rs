@@ -190,7 +190,7 @@ impl ChannelOptions {
 
 /// Splits `'user'@'host'` as `performance_schema` prints it, with backslash escapes.
 pub(crate) fn parse_account(text: &str) -> Option<(String, String)> {
-    let (user, host) = text.strip_prefix('\'')?.strip_suffix('\'')?.rsplit_once("'@'")?;
+    let (user, host) = text.strip_circumfix('\'', '\'')?.rsplit_once("'@'")?;
     let unescape = |part: &str| part.replace(r"\'", "'").replace(r"\\", r"\");
     Some((unescape(user), unescape(host)))
 }

@@ -28,7 +28,7 @@ use mysql_ha_core::model::gtid::GtidSet;
 /// The channel that replays the logs.
 const CHANNEL: &str = "mysql_ha_restore";
 /// Dropping a large schema, or rolling back a large transaction, can take long.
-const TIMEOUT: Duration = Duration::from_secs(3600);
+const TIMEOUT: Duration = Duration::from_hours(1);
 /// The global variables that [`Server::isolate`] or a dump changes.
 const OVERRIDDEN_VARIABLES: [&str; 4] = [
     "server_id",

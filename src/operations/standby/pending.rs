@@ -21,7 +21,7 @@ const POLL: Duration = Duration::from_secs(1);
 const RENEW_BEFORE: Duration = Duration::from_secs(20);
 
 /// How long an operator has to remove an obstacle. Messages state it as "10 minutes".
-const MAX_BLOCKED: Duration = Duration::from_secs(600);
+const MAX_BLOCKED: Duration = Duration::from_mins(10);
 
 /// Submits `request`, or gives its options to a forced promotion that is already pending. Returns the stored request.
 pub(super) async fn submit_or_join(

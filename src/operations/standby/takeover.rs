@@ -29,7 +29,7 @@ use mysql_ha_core::standby::{follow, report, trust, versions};
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The longest that a forced promotion may take, even if its applier keeps running.
-const MAX_PROMOTION: Duration = Duration::from_secs(7 * 24 * 3600);
+const MAX_PROMOTION: Duration = Duration::from_hours(7 * 24);
 
 /// The options of `standby promote`.
 #[derive(Clone, Copy)]

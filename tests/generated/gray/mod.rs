@@ -322,10 +322,7 @@ async fn crash(sandbox: &Sandbox, case: Case, findings: &mut Vec<String>) {
 
     let expect_failover = async || {
         let what = "another server acknowledges a write, as status has promised";
-        wait_for(what, LIMIT, async || {
-            has_failed_over().then_some(()).ok_or("none has".to_owned())
-        })
-        .await;
+        wait_for(what, LIMIT, async || has_failed_over().ok_or("none has".to_owned())).await;
         println!(
             "{case}: failed over in {:.1?}, problems before {}",
             crashed.elapsed(),

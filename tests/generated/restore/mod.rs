@@ -391,7 +391,7 @@ async fn discard(cluster: &Cluster, host: &Host, writer: Writer, expected: &Expe
         .for_each(|member| assert_eq!(contents(member), expected.contents, "{}", member.name));
     wait_for("the events run", LIMIT, async || {
         let sql = "SELECT MIN(STATUS = 'ENABLED') AND @@event_scheduler = 'ON' FROM information_schema.EVENTS";
-        host.value::<bool>(sql).await.then_some(()).ok_or_else(String::new)
+        host.value::<bool>(sql).await.ok_or_else(String::new)
     })
     .await;
 }

@@ -93,7 +93,7 @@ impl Bench<'_> {
             .as_str()
             .unwrap_or_default();
         let is_fed_by_db2 = source == format!("{}:{MYSQL_PORT}", self.clusters.host("db2").address);
-        is_fed_by_db2.then_some(()).ok_or(OTHER_FEEDER.to_owned())
+        is_fed_by_db2.ok_or(OTHER_FEEDER.to_owned())
     }
 
     /// Runs the checks after the actions have had time to show.

@@ -122,7 +122,7 @@ async fn fences_in_time_with_a_blocked_log() {
 async fn guard_paused_across_lease_expiry() {
     let bench = Bench::managed().await;
     let mut lease = bench.lease_file();
-    lease.write(Some(now() + Duration::from_secs(600))).unwrap();
+    lease.write(Some(now() + Duration::from_mins(10))).unwrap();
     let guard = bench.guard();
     guard.wait_for_rule(GuardRule::LeaseValid).await;
     guard.signal("STOP");
@@ -176,7 +176,7 @@ async fn new_lease_allows_writes_again() {
     let guard = bench.guard();
     bench.closes().await;
     guard.wait_for_rule(GuardRule::ReadOnly).await;
-    lease.write(Some(now() + Duration::from_secs(600))).unwrap();
+    lease.write(Some(now() + Duration::from_mins(10))).unwrap();
     bench
         .server
         .root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF, GLOBAL offline_mode=OFF"])
@@ -196,7 +196,7 @@ async fn a_managed_server_without_a_lease_of_this_boot_is_fenced() {
     let another = "00000000-0000-0000-0000-000000000000";
     let path = bench.lease_path();
     let mut lease = LeaseFile::open(&path, another, "agent").unwrap();
-    lease.write(Some(now() + Duration::from_secs(600))).unwrap();
+    lease.write(Some(now() + Duration::from_mins(10))).unwrap();
     bench
         .server
         .root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"])
@@ -228,7 +228,7 @@ async fn agent_has_a_different_name() {
     let bench = Bench::managed().await;
     let path = bench.lease_path().with_file_name("c-renamed.lease");
     let mut lease = LeaseFile::open(&path, &boot_id(), "agent").unwrap();
-    lease.write(Some(now() + Duration::from_secs(600))).unwrap();
+    lease.write(Some(now() + Duration::from_mins(10))).unwrap();
     let guard = bench.guard();
     guard.wait_for_rule(GuardRule::LeaseValid).await;
     assert!(bench.is_writable().await);
@@ -259,7 +259,7 @@ async fn mysqld_restarts() {
 async fn a_hanging_server_is_killed_only_after_a_lease() {
     let mut bench = Bench::managed().await;
     let mut lease = bench.lease_file();
-    lease.write(Some(now() + Duration::from_secs(600))).unwrap();
+    lease.write(Some(now() + Duration::from_mins(10))).unwrap();
     let guard = bench.guard();
     guard.wait_for_rule(GuardRule::LeaseValid).await;
     let mysqld = Mysqld::from_socket(&bench.server.socket()).unwrap();
@@ -293,7 +293,7 @@ async fn a_hanging_server_is_killed_only_after_a_lease() {
 async fn the_password_is_rotated() {
     let bench = Bench::managed().await;
     let mut lease = bench.lease_file();
-    lease.write(Some(now() + Duration::from_secs(600))).unwrap();
+    lease.write(Some(now() + Duration::from_mins(10))).unwrap();
     let guard = bench.guard();
     guard.wait_for_rule(GuardRule::LeaseValid).await;
     bench
@@ -401,10 +401,7 @@ async fn a_waiting_commit_never_returns_ok() {
 #[ignore = "needs servers"]
 async fn a_second_guard_is_refused() {
     let bench = Bench::managed().await;
-    bench
-        .lease_file()
-        .write(Some(now() + Duration::from_secs(600)))
-        .unwrap();
+    bench.lease_file().write(Some(now() + Duration::from_mins(10))).unwrap();
     let first = bench.guard();
     first.wait_for_rule(GuardRule::LeaseValid).await;
     let mut second = bench.guard();
@@ -422,7 +419,7 @@ async fn a_second_guard_is_refused() {
 async fn logs_when_the_agent_starts_and_stops() {
     let bench = Bench::managed().await;
     let mut lease = bench.lease_file();
-    lease.write(Some(now() + Duration::from_secs(600))).unwrap();
+    lease.write(Some(now() + Duration::from_mins(10))).unwrap();
     drop(lease);
     // Starting before the agent is normal.
     let guard = bench.guard();
@@ -447,7 +444,7 @@ async fn resident_memory() {
     );
     let bench = Bench::managed().await;
     let mut lease = bench.lease_file();
-    lease.write(Some(now() + Duration::from_secs(600))).unwrap();
+    lease.write(Some(now() + Duration::from_mins(10))).unwrap();
     let guard = bench.guard_with_small_pages();
     guard.wait_for_log("event=\"rehearsed\"").await;
     let rest = guard.memory();

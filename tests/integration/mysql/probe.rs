@@ -545,7 +545,7 @@ async fn a_delay_and_filters_of_a_replica_are_read() {
         .root_runs(&["CHANGE REPLICATION SOURCE TO SOURCE_DELAY=3600", filter])
         .await;
     let set = channel(&replica).await;
-    assert_eq!(set.delay, Duration::from_secs(3600));
+    assert_eq!(set.delay, Duration::from_hours(1));
     assert_eq!(
         set.filters,
         ["Replicate_Wild_Ignore_Table: app.tmp%", "Replicate_Rewrite_DB: (a,b)"]
@@ -555,7 +555,7 @@ async fn a_delay_and_filters_of_a_replica_are_read() {
     let set = channel(&replica).await;
     assert_eq!(
         (set.delay, set.filters),
-        (Duration::from_secs(3600), vec!["Replicate_Do_DB: app".to_owned()])
+        (Duration::from_hours(1), vec!["Replicate_Do_DB: app".to_owned()])
     );
 }
 

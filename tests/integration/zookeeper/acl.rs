@@ -276,9 +276,7 @@ async fn readers_see_the_lag_but_not_the_control_nodes() {
                 .await
                 .unwrap();
             wait_for("the reader sees the lag", PATIENCE, async || {
-                (db1.lag() >= Some(lag))
-                    .then_some(())
-                    .ok_or_else(|| format!("{:?}", db1.lag()))
+                (db1.lag() >= Some(lag)).ok_or_else(|| format!("{:?}", db1.lag()))
             })
             .await;
         }

@@ -475,7 +475,7 @@ async fn cancelled_renewal_is_not_forgotten() {
 async fn paused_lease_is_shortened_from_the_send_time() {
     let (server, mut a) = long_timeout_holder().await;
     let record = a.record();
-    let hour = Duration::from_secs(3600);
+    let hour = Duration::from_hours(1);
     let until = |agent: &Agent| {
         agent
             .keeper

@@ -437,7 +437,7 @@ pub(crate) async fn without_zookeeper_the_last_topology_stays(manual: &ManualTop
     drop(forwards_to(&router, "db1").await);
     let cached = router.state.join("topology.json");
     wait_for("the router has cached the topology", LIMIT, async || {
-        cached.exists().then_some(()).ok_or("not yet".into())
+        cached.exists().ok_or("not yet".into())
     })
     .await;
     assert_eq!(watcher.age(), Duration::ZERO);

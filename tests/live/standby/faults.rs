@@ -385,7 +385,6 @@ async fn compare_rows(bed: &Bed) -> BTreeSet<u64> {
         checksums
             .iter()
             .all(|it| *it == checksums[0])
-            .then_some(())
             .ok_or(format!("{checksums:?}"))
     })
     .await;

@@ -25,7 +25,7 @@ use crate::model::records::{Report, Role, Topology};
 use crate::model::time::Moment;
 
 /// How long a disconnected replica still counts. Longer than the ten minutes for which MySQL 8.4 retries by default.
-const RETENTION: Duration = Duration::from_secs(15 * 60);
+const RETENTION: Duration = Duration::from_mins(15);
 
 /// The fix that `status`, `check` and the log suggest.
 pub const HINT: &str =

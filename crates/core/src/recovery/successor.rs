@@ -58,7 +58,7 @@ pub struct DownServer<'a> {
 pub struct MayMove(pub bool);
 
 /// The longest time a fenced server is kept down while the cluster is unreachable. Then it may serve stale reads.
-const HOLD: Duration = Duration::from_secs(15 * 60);
+const HOLD: Duration = Duration::from_mins(15);
 
 /// When and why mysqld exited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -87,7 +87,7 @@ type Problem = (IneligibleKind, Change, &'static str);
 const HARD: &[Problem] = &[
     (
         IneligibleKind::SourceDelay,
-        |w| w.channel().delay = Duration::from_secs(3600),
+        |w| w.channel().delay = Duration::from_hours(1),
         "3600 s",
     ),
     (
@@ -267,7 +267,7 @@ fn delayed_replica_with_the_only_copy_applies_immediately() {
         let mut world = vacant().lock(1, "db3", others).lock(2, "db2", 9);
         world.vote(2).incarnation = data_incarnation(world.facts());
         world.facts().executed = gtids(5);
-        world.channel().delay = Duration::from_secs(3600);
+        world.channel().delay = Duration::from_hours(1);
         world.vote(2).priority = 0;
         world.step();
         world.now = NOW + Duration::from_secs(seconds);

@@ -350,7 +350,7 @@ fn too_far_behind(case: Add<'_>) {
         world.with(|w| {
             w.topology().durability.mode = DurabilityMode::Async;
             w.lease().watermark = gtids(12);
-            w.facts().heartbeat_age = Some(Duration::from_secs(600));
+            w.facts().heartbeat_age = Some(Duration::from_mins(10));
         })
     };
     case(

@@ -20,7 +20,7 @@ use mysql_ha_core::recovery::successor::{
 };
 
 /// How long mysqld's start may be held back.
-const HOLD: Duration = Duration::from_secs(15 * 60);
+const HOLD: Duration = Duration::from_mins(15);
 
 const INCARNATION: FileId = FileId { inode: 7, born: 7 };
 /// The newest binary log file.

@@ -87,7 +87,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         ran().with(manual).with(|w| {
             w.lease().paused = Some("pause".into());
             w.lease().ttl_ms = Lease::FOREVER_MS;
-            later(w, Duration::from_secs(3600));
+            later(w, Duration::from_hours(1));
         }),
     );
     // An IO thread that the agent stopped is not a fault, and restarts immediately.

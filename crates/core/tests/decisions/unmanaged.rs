@@ -12,7 +12,7 @@ use super::failsafe::outage;
 use super::scenarios::Add;
 
 /// How long a departed replica still counts.
-const RETENTION: Duration = Duration::from_secs(15 * 60);
+const RETENTION: Duration = Duration::from_mins(15);
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -27,7 +27,7 @@ const AVOID_CLOSED: Duration = Duration::from_secs(1);
 /// How long to avoid a server that accepted a connection but did not respond in time.
 const AVOID_UNRESPONSIVE: Duration = Duration::from_secs(30);
 /// How long to avoid a server with inconsistent data. An operator has to repair it.
-const AVOID_INCONSISTENT: Duration = Duration::from_secs(600);
+const AVOID_INCONSISTENT: Duration = Duration::from_mins(10);
 
 /// A client and its runtime.
 #[derive(Debug)]
@@ -234,7 +234,7 @@ mod tests {
             Some("far".to_owned())
         });
         assert_eq!(
-            collect_fastest(probes, &avoided, Duration::from_secs(600)).await,
+            collect_fastest(probes, &avoided, Duration::from_mins(10)).await,
             ["far", "near"]
         );
     }
