@@ -74,7 +74,7 @@ pub use program::Program;
 pub use router::Router;
 pub use sandbox::{Sandbox, install_mysql, lock, panic_message, repository, run, run_kept, run_on_disk};
 pub use sites::{SiteWriters, Sites};
-pub use subcommands::{CommandOutput, binary};
+pub use subcommands::{CommandOutput, binary, built};
 pub use systemd::Systemd;
 pub use tree::Tree;
 pub use unread::Unread;

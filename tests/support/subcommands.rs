@@ -54,12 +54,19 @@ pub fn binary() -> PathBuf {
 
 /// The binary that Cargo built with the same profile as this program.
 pub(crate) fn cargo_binary() -> PathBuf {
-    let program = std::env::current_exe().expect("the test binary has a path");
-    let profile = program
+    built("mysql-ha-agent")
+}
+
+/// Finds a program, such as `examples/application`, in the directory of this program's Cargo profile.
+///
+/// It searches upwards, because Cargo does not promise how deep below that directory a test binary is.
+pub fn built(name: &str) -> PathBuf {
+    let this_program = std::env::current_exe().expect("the test binary has a path");
+    this_program
         .ancestors()
-        .nth(2)
-        .expect("this program is in PROFILE/deps or PROFILE/examples");
-    profile.join("mysql-ha-agent")
+        .map(|directory| directory.join(name))
+        .find(|path| path.is_file())
+        .unwrap_or_else(|| panic!("{name} is not built; tests/run builds it"))
 }
 
 impl Cluster {

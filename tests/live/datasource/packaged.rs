@@ -1,6 +1,6 @@
 //! Runs the example Rust application as a user would.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde_json::json;
 use support::manual_topology::{LIMIT, ensemble};
@@ -21,7 +21,10 @@ impl Example {
             .await;
         // The example hardcodes this address.
         let router = cluster.start_router(json!({"writes": "127.0.0.1:6446"}));
-        let (example, hosts) = (built().display().to_string(), ensemble(cluster));
+        let (example, hosts) = (
+            support::built("examples/application").display().to_string(),
+            ensemble(cluster),
+        );
         let args = ["APP_PASSWORD=app-secret", &example, &hosts, &cluster.options.name];
         Self {
             program: cluster.start_program("application", Path::new("env"), &args),
@@ -42,20 +45,4 @@ impl Example {
         })
         .await;
     }
-}
-
-/// Returns the path of the example binary. Cargo does not build it when a single test target is selected.
-fn built() -> PathBuf {
-    let test = std::env::current_exe().expect("the test binary has a path");
-    let folder = test
-        .ancestors()
-        .nth(2)
-        .expect("the test binary is in a subdirectory of the profile");
-    let example = folder.join("examples/application");
-    assert!(
-        example.exists(),
-        "{} is missing: cargo build --example application",
-        example.display()
-    );
-    example
 }
