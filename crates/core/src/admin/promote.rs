@@ -76,7 +76,7 @@ fn rank_target(ctx: &Context<'_>, topology: &Topology, name: &str, options: Opti
 
     // Caught-up replicas rank equally. Their heartbeat age and received set only reflect when they last published.
     let mut lag = server.lag_ms.map_or(Duration::MAX, Duration::from_millis);
-    if lag <= switchover::max_target_lag(ctx) {
+    if lag <= ctx.view.config.max_target_lag() {
         lag = Duration::ZERO;
     }
 

@@ -84,6 +84,15 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
+    /// Returns the maximum lag of a switchover's target that has caught up. Writing and observing a heartbeat each take
+    /// up to one interval. The minimum keeps a short lease from refusing a busy target.
+    pub(crate) fn max_target_lag(&self) -> Duration {
+        const MARGIN: Duration = Duration::from_secs(1);
+        const MINIMUM: Duration = Duration::from_secs(3);
+
+        (self.heartbeat_interval * 2 + MARGIN).max(MINIMUM)
+    }
+
     /// Returns the configured durability settings.
     #[must_use]
     pub(crate) fn durability_settings(&self) -> DurabilitySettings {

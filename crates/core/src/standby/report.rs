@@ -25,9 +25,6 @@ const MAX_SILENCE: Duration = Duration::from_secs(10);
 /// The age at which the report of the standby leader no longer shows that it is alive.
 const MAX_REPORT_AGE: Duration = Duration::from_secs(3);
 
-/// The lag up to which a site switchover starts. Writes are down while the standby catches up.
-const MAX_LAG: Duration = Duration::from_secs(1);
-
 /// Returns the state of the link for this agent to publish. `lag` is the local server's. `None` if this agent does not
 /// hold `master`, or lacks a reading that the report needs.
 pub(crate) fn of_holder(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> Option<LinkReport> {
@@ -309,7 +306,7 @@ fn obstacle(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> Option<Mes
         let Some(lag) = lag else {
             return Some("the standby's lag is not known yet".into());
         };
-        if lag > MAX_LAG {
+        if lag > ctx.view.config.max_target_lag() {
             return Some(describe_lag(ctx, facts, lag));
         }
     }

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 pub(super) use self::state::Switchover;
 pub use self::validation::{Obstacle, TARGET_PROBE_INTERVAL, obstacle};
-pub(super) use self::validation::{max_target_lag, target_probed_at, target_silence};
+pub(super) use self::validation::{target_probed_at, target_silence};
 
 use self::handover::WritesDisabled;
 use self::state::{ActiveSwitchover, Attempt, Impact, Phase, Request};

@@ -232,7 +232,7 @@ fn check_catch_up(ctx: &Context<'_>, to: &str) -> Result<(), Objection> {
         let text = format!("{to} has not caught up: its lag is unknown");
         return Err(Objection::Transient(text.into()));
     };
-    if lag > max_target_lag(ctx) {
+    if lag > ctx.view.config.max_target_lag() {
         // Lag compares two hosts' clocks, which may disagree.
         let hint = "if that looks wrong, compare clocks with 'mysql-ha-agent check'";
         let seconds = lag.as_secs_f64();
@@ -428,13 +428,4 @@ fn not_replicating(ctx: &Context<'_>, topology: &Topology, to: &str) -> Option<O
 
     let why = format!("{to} is not replicating from the primary yet").into();
     Some(Obstacle { why, transient: true })
-}
-
-/// Returns the maximum lag of a caught-up target. Writing and observing a heartbeat each take up to one interval. The
-/// minimum keeps a short lease from refusing a busy target.
-pub(crate) fn max_target_lag(ctx: &Context<'_>) -> Duration {
-    const MARGIN: Duration = Duration::from_secs(1);
-    const MINIMUM: Duration = Duration::from_secs(3);
-
-    (ctx.view.config.heartbeat_interval * 2 + MARGIN).max(MINIMUM)
 }

@@ -132,6 +132,20 @@ fn obstacle(world: &mut World) -> String {
     world.step().link.unwrap().obstacle.unwrap_or_default().to_string()
 }
 
+#[test]
+fn the_time_between_heartbeats_is_not_taken_for_the_lag_of_a_busy_standby() {
+    let obstacle_at = |heartbeat_age_ms| {
+        obstacle(&mut fed().with(|w| {
+            let received = w.facts().executed.union(&gtids(20));
+            w.channel().retrieved = received;
+            w.facts().heartbeat_age = Some(Duration::from_millis(heartbeat_age_ms));
+        }))
+    };
+
+    assert_eq!(obstacle_at(1100), "");
+    assert!(obstacle_at(4000).contains("s behind, in the standby leader's applier"));
+}
+
 /// Returns the server to which the leader changes its source.
 fn next_feeder(world: &mut World) -> Option<String> {
     world
