@@ -85,12 +85,14 @@ pub(crate) async fn on(
     let mut tree = session::open(config).await?;
     let node = session::node_config(config, "maintenance")?;
     wait_for_running_switchover(&mut tree, promote::DEFAULT_TIMEOUT).await;
+    await_replica_reports(&mut tree, name).await;
 
     let snapshot = tree.now();
     if let Some(restore) = snapshot.restore_of(name) {
         return Err(refused(findings::restore(name, Some(restore)).context(name)));
     }
     let needs = args.needs(&snapshot, name);
+    let check = |snapshot: &ClusterSnapshot| check_replica(snapshot, name, needs);
 
     // Every later message starts with the result of the switchover, if there is one.
     let mut switched = String::new();
@@ -98,10 +100,8 @@ pub(crate) async fn on(
     if was_primary {
         maintenance::check(&snapshot, name, needs).map_err(refused)?;
         switched = switch_over(config, &node, &mut tree, args, reporter).await?;
+        settle(&mut tree, |snapshot| check(snapshot).is_ok()).await;
     }
-
-    let check = |snapshot: &ClusterSnapshot| check_replica(snapshot, name, needs);
-    settle(&mut tree, |snapshot| check(snapshot).is_ok()).await;
 
     let entry = Maintenance {
         at: clock::wall(),
@@ -460,6 +460,14 @@ fn check_replica(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result
     } else {
         Ok(())
     }
+}
+
+/// Waits briefly for the replicas' reports of a recent switchover. Call this before deciding whether the cluster can do
+/// without `name`: a replica that still reports the old primary does not count.
+pub(crate) async fn await_replica_reports(tree: &mut Tree, name: &str) {
+    // No further report can improve on a cluster that passes the strictest check.
+    let can_fail_over = |snapshot: &ClusterSnapshot| maintenance::check(snapshot, name, Needs::Failover).is_ok();
+    settle(tree, can_fail_over).await;
 }
 
 /// Waits briefly for `condition` if a switchover has just happened, because the replicas report it with a delay.

@@ -26,7 +26,7 @@ pub(super) async fn run(
     let name = restorer.name();
     check_replica(&restorer.cluster(), name)?;
     restorer.check_no_other_restore()?;
-    let absence_step = restorer.plan_absence()?;
+    let absence_step = restorer.plan_absence().await?;
 
     let plan = plan::prove(restorer, path, target).await?;
     let restore = new_record(restorer, path, target, &plan).await?;

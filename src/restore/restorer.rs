@@ -197,13 +197,15 @@ impl<'a> Restorer<'a> {
 
     /// Checks that the cluster can do without this member, and describes the step that takes it out of service.
     /// Returns `None` if it is already out of service.
-    pub(super) fn plan_absence(&self) -> Result<Option<String>, RestoreError> {
+    pub(super) async fn plan_absence(&mut self) -> Result<Option<String>, RestoreError> {
         if self.is_out_of_service() {
             return Ok(None);
         }
 
-        let cluster = self.cluster();
         let name = self.name();
+        maintenance::await_replica_reports(&mut self.tree, name).await;
+
+        let cluster = self.cluster();
         let needs = self.maintenance_request().needs(&cluster, name);
         rules::check(&cluster, name, needs)?;
 

@@ -1,8 +1,11 @@
 //! Maintenance of one host, and the orderly shutdown of a replica (`docs/guides/maintenance.md`).
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 use support::test_bed::{TestBed, at_rest, lossless, says, steady_state_published, two_leases_pass};
 use support::{ClusterOptions, Kind, Sandbox, ask, run};
+use tokio::time::sleep;
 
 async fn start(sandbox: &Sandbox) -> TestBed {
     let bed = TestBed::start(sandbox, lossless().standalone()).await;
@@ -100,6 +103,51 @@ fn primary_switches_over_and_is_then_left_alone_until_maintenance_expires() {
             .await
             .expect_code(0);
         at_rest(cluster, &primary).await;
+        bed.end().await;
+    });
+}
+
+/// Starts a cluster, switches over to db2, and runs `maintenance on` with `arguments` before db3 has reported its new
+/// source.
+async fn maintenance_just_after_a_switchover(sandbox: &Sandbox, arguments: &[&str]) -> TestBed {
+    // The session of db3 must outlast its agent's pause.
+    let options = lossless().standalone().long_lease().set("*", "degrade.allow_times", 2);
+    let bed = TestBed::start(sandbox, options).await;
+    let cluster = &bed.cluster;
+    steady_state_published(cluster, "db1", &["db2", "db3"]).await;
+
+    cluster.host("db3").pause(Kind::Agent);
+    cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(0);
+
+    let report_late = async {
+        sleep(Duration::from_secs(1)).await;
+        cluster.host("db3").resume(Kind::Agent);
+    };
+    let command = [&["maintenance", "on"], arguments].concat();
+    let (output, ()) = tokio::join!(cluster.subcommand("db1", &command), report_late);
+    output.expect_code(0);
+    bed
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn a_late_report_of_a_switchover_does_not_refuse_the_new_primary() {
+    run("maintenance_late_refusal", async |sandbox| {
+        let bed = maintenance_just_after_a_switchover(&sandbox, &["db2"]).await;
+        bed.end().await;
+    });
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn a_late_report_of_a_switchover_does_not_permit_degrading() {
+    run("maintenance_late_degrade", async |sandbox| {
+        let bed = maintenance_just_after_a_switchover(&sandbox, &["db1", "--allow-degraded"]).await;
+
+        let entries = bed.cluster.tree.get("control/maintenance").await;
+        let entries = entries.expect("ZooKeeper answers").expect("the node exists");
+        assert!(entries["db1"].is_object(), "{entries}");
+        assert_ne!(entries["db1"]["degrades"], true, "{entries}");
         bed.end().await;
     });
 }
