@@ -341,9 +341,12 @@ async fn discard(cluster: &Cluster, host: &Host, writer: Writer, expected: &Expe
         host.stop(Kind::Mysqld).await;
         cluster.start_mysqld(&host.name).await;
     }
+
+    // The gap is measured from a write after this moment. The command can stop writes before the next one is due.
+    let chosen = Instant::now();
+    writer.wait_for_acknowledged(1).await;
     assert_eq!(writer.so_far().first_error(), None);
 
-    let chosen = Instant::now();
     restore(cluster, host, "--discard-later-writes").await.expect_code(0);
     writer.wait_for_acknowledged(1).await;
     let mut written = writer.stop().await;
