@@ -11,7 +11,7 @@
 //! one round trip, and never late. Clock skew between hosts and our own wall clock do not matter.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::os::clock;
 use mysql_ha_core::model::time::Moment;
@@ -28,6 +28,8 @@ use crate::mysql::sessions::lock_waits;
 
 /// Interval between checks that the cancelled fence statements have ended.
 const CANCEL_POLL: Duration = Duration::from_millis(5);
+/// Interval between attempts to stop the applier while the backup lock is held.
+const BACKUP_LOCK_POLL: Duration = Duration::from_millis(10);
 
 /// Executes `MysqlAction::EnableWrites`: makes the server writable, unless `not_after` passes first. If
 /// `acknowledgements` is not 0, semi-sync is enabled beforehand with that ack count.
@@ -122,12 +124,26 @@ pub(crate) async fn forget_source(control: &mut Control) -> Result<ActionResult,
 
     if control.channel().await?.is_some() {
         control.save_channel_options().await?;
-        control.run_on_channel("STOP REPLICA", "stopping replication").await?;
+        stop_replication(control).await?;
         control
             .run_on_channel("RESET REPLICA ALL", "removing the replication channel")
             .await?;
     }
     Ok(ActionResult::Done)
+}
+
+/// Runs `STOP REPLICA`, which fails at once under a backup lock. A new primary takes that lock itself to enable its
+/// [`events`], so this waits for longer than one batch of them. A real backup still makes it fail.
+async fn stop_replication(control: &mut Control) -> Result<(), ControlError> {
+    let deadline = Instant::now() + events::BATCH_TIME * 2;
+    loop {
+        match control.run_on_channel("STOP REPLICA", "stopping replication").await {
+            Err(ControlError::Mysql { error, .. }) if error.is_locked_for_backup() && Instant::now() < deadline => {
+                tokio::time::sleep(BACKUP_LOCK_POLL).await;
+            }
+            result => return result,
+        }
+    }
 }
 
 /// Makes the server writable and verifies that. Fails with `TooLate` if `not_after` passes first.

@@ -30,7 +30,7 @@ use crate::mysql::replication::heartbeat_table::{self, COLUMNS, EVENT_ROWS};
 use crate::mysql::sessions::unlogged::DISABLE_LOGGING;
 
 /// The backup lock is released after this time, so that many events delay neither DDL nor an eviction for long.
-const BATCH_TIME: Duration = Duration::from_millis(500);
+pub(super) const BATCH_TIME: Duration = Duration::from_millis(500);
 
 /// Selects the events from other servers that a new primary takes over. A local event that is replica-side disabled was
 /// disabled manually and is excluded.

@@ -65,6 +65,8 @@ pub(crate) mod code {
     pub(crate) const TOO_MANY_PREPARED: u16 = 1461;
     pub(crate) const QUERY_TIMEOUT: u16 = 3024;
     pub(crate) const OFFLINE_MODE: u16 = 3032;
+    /// `STOP REPLICA` cannot stop the applier while a session holds the backup lock.
+    pub(crate) const LOCKED_FOR_BACKUP: u16 = 3857;
 }
 
 impl MysqlError {
@@ -213,6 +215,11 @@ impl MysqlError {
     /// Whether the statement gave up on a lock that another session holds.
     pub(crate) fn is_lock_wait(&self) -> bool {
         matches!(self.code(), Some(code::LOCK_WAIT_TIMEOUT | code::DEADLOCK))
+    }
+
+    /// Whether the applier could not be stopped because of `LOCK INSTANCE FOR BACKUP`.
+    pub(crate) fn is_locked_for_backup(&self) -> bool {
+        self.code() == Some(code::LOCKED_FOR_BACKUP)
     }
 
     /// Whether a table or its schema does not exist.

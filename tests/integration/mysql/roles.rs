@@ -1,13 +1,17 @@
 //! Tests scheduled events, tagged GTIDs and heartbeats across role changes.
 
+use std::time::Duration;
+
 use mysql_ha_agent::mysql::actions::control::ActionResult;
 use mysql_ha_agent::mysql::connection::Connection;
 use mysql_ha_agent::os::clock;
+use mysql_ha_core::model::action::MysqlAction;
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::server::Heartbeat;
 use support::mysqld::{LONG, Server};
 
-use super::control::{executed, follow, open_until, pair, status};
+use super::control::{act, executed, follow, open_until, pair, status};
+use super::fence::session;
 use super::probe::{LIMIT, primary, prober, tried};
 
 const EVENT: &str = "(SELECT STATUS FROM information_schema.EVENTS WHERE EVENT_NAME='e')";
@@ -64,6 +68,26 @@ async fn events_run_only_on_the_primary() {
     second.root_runs(&["ALTER EVENT app.e DISABLE"]).await;
     first.catch_up(&second).await;
     first.until(&disabled).await;
+}
+
+/// A new primary enables its events under the backup lock while it removes its old channel.
+#[tokio::test]
+#[ignore = "needs servers"]
+async fn removing_the_source_outlasts_a_brief_backup_lock_but_not_a_backup() {
+    let (first, second) = pair().await;
+    second.catch_up(&first).await;
+    open_until(&second, clock::now() + LONG).await.unwrap();
+
+    let mut holder = session(&second.root(), &["LOCK INSTANCE FOR BACKUP"]).await;
+    let error = act(&second, MysqlAction::RemoveSource).await.unwrap_err();
+    assert!(error.to_string().contains("locked for backup"), "{error}");
+
+    let unlock = async {
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        holder.run("UNLOCK INSTANCE", LONG).await.unwrap();
+    };
+    let (removed, ()) = tokio::join!(act(&second, MysqlAction::RemoveSource), unlock);
+    assert_eq!(removed.unwrap(), ActionResult::Done);
 }
 
 #[tokio::test]
