@@ -3,7 +3,6 @@
 //! Those transactions are errant only if the source lacks them. A comparison with the standby leader alone would report
 //! a healthy server as diverged, and advise a clone.
 
-use super::upstream;
 use crate::context::Context;
 use crate::decision::Outcome;
 use crate::model::action::{MysqlAction, MysqlKind};
@@ -54,7 +53,7 @@ pub(crate) fn await_source(ctx: &Context<'_>, upstream: &str) -> Option<Outcome>
 
     let stopped_at = ctx.attempts(MysqlKind::StopIo).succeeded_at().unwrap_or(Moment(0));
     let has_later_reading = match &remote.agent {
-        Some(agent) => upstream::has_read_since(agent, stopped_at),
+        Some(agent) => agent.has_read_since(stopped_at),
         None => remote.read_at > Some(stopped_at),
     };
     if !is_ahead || (has_later_reading && remote.head.is_some()) {

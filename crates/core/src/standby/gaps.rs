@@ -108,7 +108,7 @@ impl<'a> Upstream<'a> {
                 server_uuid: &server.server_uuid,
                 executed: &server.executed,
                 logged: server.executed.clone(),
-                is_read_since_change: changed_at.is_some_and(|at| upstream::has_read_since(agent, at)),
+                is_read_since_change: changed_at.is_some_and(|at| agent.has_read_since(at)),
             });
         }
 

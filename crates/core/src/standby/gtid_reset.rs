@@ -4,7 +4,7 @@
 //! MySQL can remove GTIDs only by deleting the binary logs, on each server separately. The standby leader therefore
 //! waits until all members have the same transactions, and detaches them. Each then resets its GTIDs, and comes back.
 
-use super::{follow, seed, upstream};
+use super::{follow, seed};
 use crate::context::Context;
 use crate::decision::{Checked, Outcome};
 use crate::model::action::{MysqlAction, MysqlKind, Op, Purpose};
@@ -88,7 +88,7 @@ fn final_gtids<'a>(ctx: &Context<'a>, since: Moment) -> Checked<(&'a GtidSet, Mo
 /// `stopped_at`. A transaction would be applied twice if its GTID were forgotten by mistake.
 fn source_part(ctx: &Context<'_>, executed: &GtidSet, stopped_at: Moment) -> Option<GtidSet> {
     let remote = &ctx.view.server.remote;
-    if !upstream::has_read_since(remote.agent.as_ref()?, stopped_at) {
+    if !remote.agent.as_ref()?.has_read_since(stopped_at) {
         return None;
     }
 

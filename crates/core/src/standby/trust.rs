@@ -138,7 +138,7 @@ fn assess(ctx: &Context<'_>, topology: &Topology, uuid: &str) -> Assessment {
 
     // Only a reading from after the change of source covers everything that a former upstream has passed on.
     match upstream::source_unchanged_since(ctx) {
-        Some(since) if upstream::has_read_since(report.agent, since) => Assessment::Clean,
+        Some(since) if report.agent.has_read_since(since) => Assessment::Clean,
         _ => Assessment::AwaitingReport,
     }
 }

@@ -13,9 +13,9 @@ use crate::model::gtid::GtidSet;
 use crate::model::link::Link;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
-use crate::model::records::{AgentRecord, Role};
+use crate::model::records::Role;
 use crate::model::remote::RemoteServer;
-use crate::model::snapshot::{ClusterSnapshot, Versioned};
+use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::Moment;
 use crate::retry;
 
@@ -73,20 +73,6 @@ pub(super) fn source_unchanged_since(ctx: &Context<'_>) -> Option<Moment> {
         Some(changed_at) => Some(changed_at.max(leading_since)),
         None => Some(leading_since),
     }
-}
-
-/// Returns whether the agent's record shows its server as it was after `moment`. A new record can have an old reading.
-pub(super) fn has_read_since(agent: &Versioned<AgentRecord>, moment: Moment) -> bool {
-    let Some(server) = &agent.record.server else {
-        return false;
-    };
-    // A 0.3.0 agent does not say how old its reading is.
-    let Some(reading_age) = server.reading_age_ms.map(Duration::from_millis) else {
-        return false;
-    };
-
-    // A record is up to one heartbeat interval older than it looks.
-    agent.first_seen > moment + reading_age + agent.record.intervals.heartbeat()
 }
 
 /// Keeps the standby leader replicating from the source. The action that connects it also compares the two, so it is

@@ -233,3 +233,21 @@ pub struct Versioned<T> {
     /// renewed while we were disconnected (`timing::sent_by`).
     pub first_seen: Moment,
 }
+
+impl Versioned<AgentRecord> {
+    /// Returns whether the record shows the agent's server as it was after `moment`. A new record can have an old
+    /// reading.
+    #[must_use]
+    pub fn has_read_since(&self, moment: Moment) -> bool {
+        let Some(server) = &self.record.server else {
+            return false;
+        };
+        // A 0.3.0 agent does not say how old its reading is.
+        let Some(reading_age) = server.reading_age_ms.map(Duration::from_millis) else {
+            return false;
+        };
+
+        // A record is up to one heartbeat interval older than it looks.
+        self.first_seen > moment + reading_age + self.record.intervals.heartbeat()
+    }
+}
