@@ -12,6 +12,7 @@ use crate::mysql::connection::error::MysqlError;
 use crate::mysql::restore::server::{Original, Server};
 use crate::operations::session::{self, Tree};
 use crate::operations::{Reporter, maintenance};
+use crate::os::clock;
 use crate::os::runtime::exit::{Exit, SubcommandError, refused, usage};
 use crate::store::{self, StateDir, StateFile, StoreError};
 use crate::zookeeper::writer::Outcome;
@@ -332,8 +333,26 @@ impl<'a> Restorer<'a> {
     pub(super) async fn release_server(&mut self, original: &Original) -> Result<(), RestoreError> {
         self.repair_accounts().await;
         self.server.reset_settings(original).await?;
+        self.await_new_reading().await;
         self.state_file().remove()?;
         Ok(())
+    }
+
+    /// Waits until the agent has published the server as it is now. Once the state file is gone, the agent would take a
+    /// reading from the middle of the restore for a writable server.
+    ///
+    /// The server is handed back even if the agent stays silent, because nothing more is done to it.
+    async fn await_new_reading(&mut self) {
+        let name = self.name();
+        let since = clock::now();
+        let has_new_reading = |cluster: &ClusterSnapshot| {
+            let agent = cluster.agents.get(name);
+            agent.is_some_and(|agent| agent.has_read_since(since))
+        };
+
+        // One interval until the next probe, and one that `has_read_since` takes as a margin.
+        let limit = AGENT_TIMEOUT + self.config.heartbeat.interval * 2;
+        self.tree.until(limit, has_new_reading).await;
     }
 
     /// Gives the cluster's own accounts their present passwords, which may be newer than the data.

@@ -1,5 +1,7 @@
 //! `restore` with faulty backups and unusual servers. `tests/generated/restore` has the ordinary histories.
 
+use std::time::Duration;
+
 use mysql_async::prelude::Queryable;
 use support::test_bed::{LIMIT, TestBed, at_rest};
 use support::{Cluster, CommandOutput, Kind, run, wait_for};
@@ -262,5 +264,35 @@ fn going_back_spares_a_primary_that_cannot_step_down() {
         restore(cluster, "--cancel").await.expect_code(0);
         at_rest(cluster, "db1").await;
         assert_eq!(bed.end().await.1.first_error(), None);
+    });
+}
+
+/// During the load, the server already has the backup's GTIDs, and administrators can write. A report of that state
+/// must not outlive the command, or it calls off a `--discard-later-writes` that follows at once.
+#[test]
+#[ignore = "needs root"]
+fn the_agent_reports_the_restored_server_when_the_command_ends() {
+    run("undo_report", async |sandbox| {
+        let bed = TestBed::start(&sandbox, options()).await;
+        let cluster = &bed.cluster;
+        let server_id: u64 = cluster.host("db3").value("SELECT @@global.server_id").await;
+
+        // The pause makes sure that the agent probes the server during the load.
+        shell(
+            cluster.host("db1"),
+            &format!("touch login; {DUMP} | sed '/^USE `app`;/a DO SLEEP(2);' > slow"),
+        );
+        restore(cluster, "--from @slow --backup-only").await.expect_code(0);
+
+        // The load runs under another `server_id`. The agent needs a moment to notice that the restore has ended.
+        for _ in 0..20 {
+            let record = agent(cluster, "db3").await.expect("db3's agent is registered");
+            assert_eq!(record["server"]["server_id"], server_id, "{record}");
+            assert_eq!(record["server"]["writable"], false, "{record}");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+
+        restore(cluster, "--rejoin").await.expect_code(0);
+        bed.end().await;
     });
 }
