@@ -55,7 +55,9 @@ impl Cutover {
         let primary = Source::primary(restorer.config, &cluster).await?;
         let position = archive.extend(&primary, Some(position), restorer.reporter).await?;
 
+        // The archive may have taken long. From here on, a refusal interrupts the writes.
         rules::check_policy(&node, &restorer.cluster())?;
+        rules::check_promotable(&node, &restorer.cluster(), &restore.gtids)?;
         Ok(Self {
             epoch: findings::topology(&cluster)?.epoch,
             primary: primary.name,
