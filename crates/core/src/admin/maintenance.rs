@@ -162,10 +162,25 @@ pub fn check(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result<(),
     if needs == Needs::Failover
         && let Some(why) = failover_obstacle(snapshot, topology, name, &replicas)
     {
-        return Err(Message::new(format!("no failover would work without {name}: {why}"))
+        let problem = format!("no failover would work without {name}: {why}");
+        return Err(too_few_replicas(snapshot, name, problem)
             .with_hint("add or repair a replica, or accept that with --allow-no-failover"));
     }
     Ok(())
+}
+
+/// Returns `problem`, with a hint for each member but `name` that is in maintenance and that an operator may return.
+fn too_few_replicas(snapshot: &ClusterSnapshot, name: &str, problem: String) -> Message {
+    let mut message = Message::new(problem);
+    for (other, entry) in snapshot.maintenance.record().into_iter().flatten() {
+        // A shutdown ends by itself, and `maintenance off` would skip the checks of a restore.
+        if other != name && entry.stopping.is_none() && entry.restore.is_none() {
+            message = message.with_hint(format!(
+                "{other} is in maintenance: when that work is done, run 'mysql-ha-agent maintenance off {other}'"
+            ));
+        }
+    }
+    message
 }
 
 /// The replicas that could acknowledge commits while a member is in maintenance.
@@ -214,9 +229,8 @@ fn check_durability(
         } else {
             ", which needs degrade.allow_times above 0"
         };
-        return Err(Message::new(problem).with_hint(format!(
-            "add or repair a replica, end another member's maintenance, or do without semi-sync and failover by \
-             adding --allow-degraded{prerequisite}"
+        return Err(too_few_replicas(snapshot, name, problem).with_hint(format!(
+            "add or repair a replica, or do without semi-sync and failover by adding --allow-degraded{prerequisite}"
         )));
     }
 

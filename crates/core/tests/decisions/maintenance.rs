@@ -8,7 +8,7 @@ use mysql_ha_core::context::Context;
 use mysql_ha_core::model::facts::IoThread;
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::reason::Reason;
-use mysql_ha_core::model::records::{DurabilityMode, Ineligibility, IneligibleKind, Maintenance, MemberState};
+use mysql_ha_core::model::records::{DurabilityMode, Ineligibility, IneligibleKind, Maintenance, MemberState, Restore};
 use mysql_ha_core::model::rule::Rule;
 use mysql_ha_core::model::snapshot::Node;
 use mysql_ha_core::model::time::Wall;
@@ -247,6 +247,28 @@ fn maintenance_is_refused_if_the_others_could_not_commit_or_fail_over() {
         .with(|w| out(w, "db3"))
         .with(|w| w.topology().durability.mode = DurabilityMode::Async);
     assert_eq!(refusal(alone, "db2", false), None);
+}
+
+#[test]
+fn refusal_offers_to_end_only_a_maintenance_that_an_operator_began() {
+    let refusal = |entry| {
+        let world = primary().with(|w| request(w, "db3", entry));
+        let message = check(&world.view.snapshot, "db2", Needs::Failover).unwrap_err();
+        message.to_string()
+    };
+    assert!(refusal(Maintenance::default()).contains("'mysql-ha-agent maintenance off db3'"));
+
+    let restore = Maintenance {
+        restore: Some(Restore::default()),
+        ..Maintenance::default()
+    };
+    assert!(!refusal(restore).contains("maintenance off"));
+
+    let shutdown = Maintenance {
+        stopping: Some("incarnation".into()),
+        ..Maintenance::default()
+    };
+    assert!(!refusal(shutdown).contains("maintenance off"));
 }
 
 #[test]
