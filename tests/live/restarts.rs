@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use mysql_async::prelude::Queryable;
 use mysql_ha_agent::zookeeper::archive::MAX_INCIDENTS;
 use support::test_bed::{
     LIMIT, TestBed, at_rest, epoch, lossless, nothing_happened, renewed, steady_state_published, two_leases_pass,
@@ -428,7 +429,7 @@ fn busy_primary_shuts_down_cleanly() {
         assert!(output.stdout.contains("mysqld can be stopped"), "{output:?}");
         // Simulate the second fencing step. The agent holds the lease but must not enable writes again, or the shutdown
         // could return OK for unacknowledged commits.
-        db1.execute(&["SET GLOBAL offline_mode=ON"]).await;
+        let mut root = db1.hold("SET GLOBAL offline_mode=ON").await;
         wait_for("the agent keeps the server read-only", LIMIT, async || {
             match db1.log_tail(Kind::Agent, usize::MAX) {
                 log if log.contains("mysqld is being stopped") => Ok(()),
@@ -436,10 +437,14 @@ fn busy_primary_shuts_down_cleanly() {
             }
         })
         .await;
-        assert!(
-            !db1.is_writable().await.expect("db1 answers"),
-            "writes were enabled again"
-        );
+        // Use the same connection. `offline_mode` interrupts the replicas' logins, and mysqld can send the rest of
+        // their TLS handshakes to a new connection, which then hangs.
+        let is_writable = root
+            .query_first("SELECT NOT @@global.read_only AND NOT @@global.offline_mode")
+            .await
+            .expect("db1 answers");
+        assert_eq!(is_writable, Some(false), "writes were enabled again");
+        root.disconnect().await.expect("db1 answers");
         // Ignore the exit status. mysqld closes its socket first, and an agent that cannot verify read-only may kill
         // it.
         db1.stop(Kind::Mysqld).await;
