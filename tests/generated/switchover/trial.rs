@@ -8,7 +8,7 @@ use serde_json::Value;
 use support::test_bed::{LIMIT, lossless};
 use support::{
     Cluster, ClusterOptions, CommandOutput, Follow, Host, Kind, Outcome, Sandbox, Writer, WriterOptions, Written, ask,
-    assert_nothing_lost, is_stalled, light_mysqld, repository, wait_for,
+    assert_nothing_lost, is_stalled, light_mysqld, repository, wait_for, wait_until_settled,
 };
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::UnixListener;
@@ -31,6 +31,8 @@ const STUCK_LOGIN: Duration = Duration::from_secs(5);
 const FAILOVER: Duration = Duration::from_secs(20);
 /// The primary must not disable writes for a target that failed longer ago than this.
 const NOTICE: Duration = Duration::from_millis(500);
+/// How long an agent remembers late renewals (`docs/internals/protocol.md#unstable-lease`).
+const PENALTY: Duration = Duration::from_secs(60);
 
 /// A cluster that runs one trial after another.
 pub(crate) struct Bench {
@@ -101,6 +103,7 @@ impl Bench {
             .position(|host| primary == host.name)
             .expect("the primary is a host");
         let hosts = [0, 1, 2].map(|offset| &*cluster.hosts[(first + offset) % 3]);
+        wait_until_eligible(hosts[1]).await;
         let mut trial = Trial {
             hosts,
             fault: None,
@@ -191,10 +194,7 @@ impl Bench {
                 self.cluster.start_mysqld(&host.name).await;
             }
             for host in &self.cluster.hosts {
-                let response = ask(host, "/status")
-                    .await
-                    .map_err(|error| format!("{}: {error}", host.name))?;
-                let status: Value = serde_json::from_str(&response.body).map_err(|error| error.to_string())?;
+                let status = read_status(host).await?;
                 for agent in items(&status, "members").map(|member| &member["agent"]) {
                     if agent["detail"]
                         .as_str()
@@ -404,6 +404,30 @@ fn one_writer(written: &Written) -> Result<(), String> {
     } else {
         Err(format!("writes were acknowledged by {writers:?} in turn"))
     }
+}
+
+async fn read_status(host: &Host) -> Result<Value, String> {
+    let response = ask(host, "/status")
+        .await
+        .map_err(|error| format!("{}: {error}", host.name))?;
+    serde_json::from_str(&response.body).map_err(|error| error.to_string())
+}
+
+/// Waits until earlier trials no longer count against `target`. An agent that was frozen twice as the primary has an
+/// unstable lease, for example. Its cluster is ready for a failover, but refuses a switchover to it.
+async fn wait_until_eligible(target: &Host) {
+    wait_until_settled("the target is eligible", PENALTY + BRIEF, async || {
+        let status = read_status(target).await?;
+        let agent = items(&status, "members")
+            .map(|member| &member["agent"])
+            .find(|agent| agent["name"] == target.name)
+            .ok_or("its agent has not reported")?;
+        match items(&agent["server"], "unfit").next() {
+            Some(problem) => Err(problem.to_string()),
+            None => Ok(()),
+        }
+    })
+    .await;
 }
 
 fn is_at_rest(status: &Value) -> bool {
