@@ -14,8 +14,8 @@
 //!
 //! 1. It may be writable until `max(lease_until, t + P − drift(P))`, less `fencing.budget`. t is taken *before* the
 //!    last acknowledged heartbeat was sent ([`a_heartbeat_counts_from_its_sending`]). The fencing task, the guard and
-//!    the lease file use that maximum. A heartbeat counts only if semi-sync was ON with the recorded ack count before
-//!    and after it (`docs/internals/hazards.md#9-semi-sync-fallback`).
+//!    the lease file use that maximum. A heartbeat counts only if it is proven to have waited for the recorded ack
+//!    count (`bypass.rs`).
 //! 2. The failsafe only *extends* a writable period. Enabling writes always needs a lease (`PrimaryReadOnly`,
 //!    `EnableWrites`). A mysqld restart cancels the window. A new holder has no window until its own first heartbeat is
 //!    acknowledged.

@@ -10,6 +10,7 @@
 //! - `failsafe.rs`: the failsafe and the conditions under which it is safe.
 //! - `stuck_thread.rs`: a member that leaves the sync set while its disk is full, in a separate model.
 //! - `containment.rs`: a primary whose commits block read-only, in a separate model without time.
+//! - `bypass.rs`: a primary whose commits do not wait for acknowledgements, in a separate model without time.
 //! - `takeover.rs`: fast takeover, in a separate model without time.
 //!
 //! `EXHAUSTIVE=full` selects larger bounds, which need several more minutes and a few GB. `cargo test --test model --
@@ -42,12 +43,13 @@
 //! # Not modelled
 //!
 //! The simulation and the live tests cover the following (numbers refer to `docs/internals/hazards.md`): degrading and
-//! restoring (16 and part of 5), eviction (6), the semi-sync timeout (9), `prestart` (11), `pause` (12), watermarks
+//! restoring (16 and part of 5), eviction (6), `prestart` (11), `pause` (12), watermarks
 //! (17), `async`, multiple channels, zones and priorities. The guard is not a separate process here: a single rule
 //! makes the server read-only when its lease expires.
 
 #![allow(clippy::unwrap_used)]
 
+mod bypass;
 mod containment;
 mod each_rule;
 mod election;
