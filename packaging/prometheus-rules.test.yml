@@ -166,6 +166,33 @@ tests:
               action: Restore a replica. Semi-sync then resumes automatically.
               runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#durability-is-degraded
 
+  - name: one bypass of semi-sync is repaired between two scrapes, and another lasts
+    interval: 15s
+    input_series:
+      - {series: 'mysql_ha_semi_sync_bypasses_total{cluster="orders",instance="db1",reason="no_wait"}', values: '0x3 1x80'}
+      - {series: 'mysql_ha_semi_sync_bypassed{cluster="orders",instance="db1",reason="no_wait"}', values: '0x84'}
+      - {series: 'mysql_ha_semi_sync_bypassed{cluster="users",instance="db4",reason="log_order"}', values: '0x12 1x71'}
+      - {series: 'mysql_ha_degraded{cluster="users",instance="db4"}', values: '0x12 1x71'}
+    alert_rule_test:
+      - {eval_time: 30s, alertname: MysqlHaSemiSyncBypassed}
+      - eval_time: 2m
+        alertname: MysqlHaSemiSyncBypassed
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: orders, reason: no_wait}
+            exp_annotations:
+              summary: Commits in orders returned without waiting for a replica (no_wait).
+              action: Run mysql-ha-agent status. Automatic failover is off until a replica has those commits.
+              runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#semi-sync-was-bypassed
+      - eval_time: 20m
+        alertname: MysqlHaSemiSyncBypassed
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: users, reason: log_order}
+            exp_annotations:
+              summary: Commits in users returned without waiting for a replica (log_order).
+              action: Run mysql-ha-agent status. Automatic failover is off until a replica has those commits.
+              runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#semi-sync-was-bypassed
+      - {eval_time: 20m, alertname: MysqlHaDegraded}
+
   - name: a forgotten read lock
     interval: 15s
     input_series:

@@ -155,6 +155,7 @@ impl ReplicaSet {
                 },
                 sql_running: true,
                 retrieved: server.executed.clone(),
+                read_log: String::new(),
                 read_position: server.executed.count(),
                 io_state: Default::default(),
                 retries_slowly: false,
@@ -182,6 +183,7 @@ impl ReplicaSet {
                     on: server.ack_count > 0,
                     count: server.ack_count.max(1),
                     strict: true,
+                    counters: Default::default(),
                 }),
                 replica: Some(SemiSyncReplica {
                     enabled: server.acknowledges,

@@ -41,7 +41,9 @@ groups:
           action: Run mysql-ha-agent status, and check super_read_only on both servers.
           runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#two-primaries
       - alert: MysqlHaNoAcknowledgement
-        expr: mysql_ha_sync_replicas_connected == 0 and on (cluster, instance) mysql_ha_degraded == 0
+        expr: >-
+          mysql_ha_sync_replicas_connected == 0
+          and on (cluster, instance) (mysql_ha_degraded == 0 or mysql_ha_semi_sync_bypassed == 1)
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -134,13 +136,23 @@ groups:
           action: Run mysql-ha-agent status for the cause.
           runbook: /usr/share/doc/mysql-ha-agent/docs/guides/standby.md#problems
       - alert: MysqlHaDegraded
-        expr: max by (cluster) (mysql_ha_degraded) == 1
+        expr: max by (cluster) (mysql_ha_degraded) == 1 unless on (cluster) mysql_ha_semi_sync_bypassed == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: Cluster {{ $labels.cluster }} runs without semi-sync. Automatic failover is off.
           action: Restore a replica. Semi-sync then resumes automatically.
           runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#durability-is-degraded
+      - alert: MysqlHaSemiSyncBypassed
+        # The counter shows a bypass that was repaired between two scrapes.
+        expr: >-
+          max by (cluster, reason) (mysql_ha_semi_sync_bypassed) == 1
+          or max by (cluster, reason) (increase(mysql_ha_semi_sync_bypasses_total[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Commits in {{ $labels.cluster }} returned without waiting for a replica ({{ $labels.reason }}).
+          action: Run mysql-ha-agent status. Automatic failover is off until a replica has those commits.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#semi-sync-was-bypassed
       - alert: MysqlHaUnmanagedSemiSyncReplica
         expr: max by (cluster) (mysql_ha_unmanaged_semi_sync_replicas) > 0
         for: 1m

@@ -9,6 +9,7 @@ use tracing::warn;
 
 use super::effects::executors::{MysqlExecutor, ZookeeperExecutor};
 use super::effects::hooks;
+use super::reporting::bypasses::Bypasses;
 use super::reporting::decision_log::DecisionLog;
 use super::reporting::role_changes::RoleChanges;
 use super::shared::{Deadline, Shared, now};
@@ -61,6 +62,7 @@ pub(super) struct ControlLoop {
 #[derive(Default)]
 struct Reporters {
     role_changes: RoleChanges,
+    bypasses: Bypasses,
     log: DecisionLog,
     notifier: Notifier,
 }
@@ -126,6 +128,11 @@ impl ControlLoop {
 
         reporters.notifier.cycle_completed(now());
         reporters.role_changes.observe(&cycle.view, &self.shared.metrics);
+        let ctx = Context {
+            view: &cycle.view,
+            now: at,
+        };
+        reporters.bypasses.observe(&ctx, &self.shared.metrics);
         let epoch = cycle.view.snapshot.topology.record().map(|topology| topology.epoch);
         if let Some(epoch) = epoch {
             super::reporting::log::set_epoch(epoch);

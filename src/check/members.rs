@@ -687,6 +687,7 @@ mod tests {
             io: IoThread::No,
             sql_running: false,
             retrieved: GtidSet::new(),
+            read_log: String::new(),
             read_position: 0,
             io_state: Default::default(),
             retries_slowly: false,

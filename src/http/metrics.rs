@@ -9,7 +9,7 @@ use mysql_ha_core::eligibility::policy;
 use mysql_ha_core::fencing::escalation::FenceStep;
 use mysql_ha_core::model::duration::is_indefinite;
 use mysql_ha_core::model::reason::Reason;
-use mysql_ha_core::model::records::{HistoryRecord, Role};
+use mysql_ha_core::model::records::{Bypass, HistoryRecord, Role};
 use mysql_ha_core::model::server::Server;
 use mysql_ha_core::model::time::Wall;
 use mysql_ha_core::readiness::{self, Readiness};
@@ -62,6 +62,8 @@ pub struct Metrics {
     pub switchovers: IntCounterVec,
     /// This agent's successful local fences, by the last step needed.
     pub fences: IntCounterVec,
+    /// The times that this agent has seen semi-sync bypassed, by the evidence.
+    pub bypasses: IntCounterVec,
 }
 
 impl Default for Metrics {
@@ -90,6 +92,12 @@ impl Default for Metrics {
                 "Successful fences by the agent, by the last step needed.",
                 "rung",
                 &fence_steps,
+            ),
+            bypasses: counter_vec(
+                "semi_sync_bypasses_total",
+                "Times that commits were found to return without their acknowledgements.",
+                "reason",
+                &Bypass::ALL.map(Bypass::code),
             ),
         }
     }
@@ -139,7 +147,7 @@ impl Metrics {
         for histogram in [&self.renewals, &self.probes] {
             scrape.register(histogram);
         }
-        for counters in [&self.failovers, &self.switchovers, &self.fences] {
+        for counters in [&self.failovers, &self.switchovers, &self.fences, &self.bypasses] {
             scrape.register(counters);
         }
         scrape.into_response()
@@ -261,8 +269,16 @@ fn add_topology_gauges(scrape: &Scrape, ctx: &Context<'_>) {
     let help = "The epoch, incremented by every promotion.";
     scrape.gauge("epoch", help, Some(topology.epoch as f64));
 
-    let help = "Whether a lossless cluster is running without semi-sync.";
+    let help = "Whether acknowledged writes of a lossless cluster may exist only on the primary.";
     scrape.gauge("degraded", help, Some(topology.durability.degraded));
+
+    let current = ctx.bypass();
+    let help = "Whether commits have returned without their acknowledgements, and no replica is known to have them.";
+    let bypassed = scrape.gauge_vec("semi_sync_bypassed", help, &["reason"]);
+    for bypass in Bypass::ALL {
+        let is_current = current == Some(bypass);
+        bypassed.with_label_values(&[bypass.code()]).set(f64::from(is_current));
+    }
 
     let help = "Whether this cluster is a standby.";
     scrape.gauge("standby", help, Some(topology.standby().is_some()));

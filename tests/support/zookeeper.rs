@@ -304,6 +304,7 @@ pub fn topology(epoch: u64) -> Record {
         durability: Durability {
             mode: DurabilityMode::Async,
             degraded: false,
+            bypass: None,
             sync: vec![],
             sync_replicas: 1,
             retiring: vec![],

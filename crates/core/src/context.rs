@@ -8,7 +8,9 @@ use crate::model::action::{Action, MysqlKind};
 use crate::model::facts::{Channel, ServerFacts};
 use crate::model::gtid::GtidSet;
 use crate::model::link::Link;
-use crate::model::records::{AgentRecord, Durability, Intervals, Lease, Master, Member, ServerRecord, Topology, Vote};
+use crate::model::records::{
+    AgentRecord, Bypass, Durability, Intervals, Lease, Master, Member, ServerRecord, Topology, Vote,
+};
 use crate::model::results::ActionResults;
 use crate::model::server::{Heartbeat, Process};
 use crate::model::snapshot::{Session, Versioned};
@@ -394,6 +396,27 @@ impl<'a> Context<'a> {
         Some(durability)
     }
 
+    /// Returns why semi-sync counts as bypassed, according to `topology` or to the local server's probes.
+    pub fn bypass(&self) -> Option<Bypass> {
+        let recorded = self.topology()?.record.durability.bypass;
+        recorded.or_else(|| self.detected_bypass())
+    }
+
+    /// Returns why the local server's commits of this epoch may lack the acknowledgements that `topology` requires.
+    /// `None` if an acknowledged heartbeat has covered them since.
+    pub(crate) fn detected_bypass(&self) -> Option<Bypass> {
+        let topology = self.view.snapshot.last_topology()?;
+        let evidence = &self.view.server.ack_evidence;
+
+        // A degraded primary may switch semi-sync off. But it could never restore one that is on and does not wait.
+        let keeps_degraded = topology.is_lossless() && evidence.skips_waits;
+        let matters = topology.durability.requires_acks() || keeps_degraded;
+        if evidence.epoch != topology.epoch || !matters {
+            return None;
+        }
+        evidence.shortfall(topology.durability.ack_count())
+    }
+
     /// Returns the errant GTIDs that disqualify this node from the election. Two kinds are exempt:
     ///
     /// - The last writer's GTIDs, if this epoch never enabled writes. A claim with `--allow-data-loss` abandoned them,
@@ -491,7 +514,7 @@ pub(crate) fn failsafe_deadline(ctx: &Context<'_>) -> Option<Moment> {
 
     let topology = ctx.view.snapshot.last_topology()?;
     let is_superseded = topology.epoch != lease.epoch || ctx.others_master().is_some();
-    if is_superseded {
+    if is_superseded || ctx.detected_bypass().is_some() {
         return None;
     }
 

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::context::Context;
 use super::durability::counters::Counters;
 use super::durability::history::History;
+use super::durability::log_order::LogOrder;
 use super::durability::plugins::Loading;
 use super::durability::unmanaged::Tracker;
 use super::eligibility::policy::{self, Epochs, WritableEpoch};
@@ -54,6 +55,8 @@ pub(crate) struct LocalState {
     pub(crate) freshness: freshness::Tracker,
     /// The server's GTID history.
     pub(crate) history: History,
+    /// The names of the primary's binary logs.
+    pub(crate) log_order: LogOrder,
     /// Semi-sync replicas outside the sync set.
     pub(crate) unmanaged: Tracker,
     /// While this agent holds the lease: the members without a server report, and since when.
@@ -154,6 +157,7 @@ impl LocalState {
         self.eligibility.observe(ctx);
         self.freshness.observe(ctx);
         self.history.observe(ctx);
+        self.log_order.observe(ctx);
         self.unmanaged.observe(ctx);
         self.switchover.observe(ctx);
 

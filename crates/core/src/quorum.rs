@@ -319,6 +319,7 @@ mod tests {
         Durability {
             mode: DurabilityMode::Lossless,
             degraded: false,
+            bypass: None,
             sync: sync.iter().map(|name| (*name).to_owned()).collect(),
             sync_replicas: k,
             retiring: Vec::new(),

@@ -33,10 +33,10 @@ pub(crate) async fn record_last_seen(ctx: TaskContext) {
     let mut cache = IncarnationCache::default();
 
     while changes.changed().await.is_ok() {
-        let (answers, facts) = {
+        let (answers, bypassed, facts) = {
             let server = changes.borrow_and_update();
             let facts = server.facts.as_ref().map(|(facts, _)| facts.clone());
-            (is_responsive(&server), facts)
+            (is_responsive(&server), server.ack_evidence.bypass.is_some(), facts)
         };
         let Some(mysqld) = ctx.mysqld.borrow().clone() else {
             continue;
@@ -56,6 +56,7 @@ pub(crate) async fn record_last_seen(ctx: TaskContext) {
             continue;
         };
         info.answers = answers;
+        info.bypassed = bypassed;
         info.ending = !answers && listener_closed(&ctx.config.mysql.endpoint()).await && !mysqld.has_exited();
 
         let topology = ctx.snapshot.borrow().topology.record().cloned();
@@ -121,6 +122,8 @@ struct IncarnationInfo {
     log: Option<String>,
     /// [`LastSeen::answers`].
     answers: bool,
+    /// Commits may have returned without waiting, and no replica is known to have them yet.
+    bypassed: bool,
     /// [`LastSeen::ending`], as seen now.
     ending: bool,
 }
@@ -173,6 +176,7 @@ async fn read_info(facts: &ServerFacts, mysqld: Arc<Mysqld>) -> Result<Option<In
             owner,
             log,
             answers: true,
+            bypassed: false,
             ending: false,
         })
     });
@@ -205,7 +209,7 @@ fn last_seen(
         None => same_server.and_then(LastSeen::as_former),
     };
 
-    let commits_wait = facts.semi_sync.waits_for_any().is_some();
+    let commits_wait = facts.semi_sync.waits_for_any().is_some() && !info.bypassed;
     let mut wrote = same_incarnation.and_then(|stored| stored.wrote);
     if has_primary_role
         && let Some(topology) = topology
@@ -263,6 +267,7 @@ mod tests {
             on: waits,
             count: 1,
             strict: true,
+            counters: Default::default(),
         };
         ServerFacts {
             server_uuid: "u".into(),
@@ -283,6 +288,7 @@ mod tests {
             owner: 27,
             log: Some(format!("binlog.{born}")),
             answers: true,
+            bypassed: false,
             ending: false,
         }
     }
@@ -315,6 +321,18 @@ mod tests {
             Some(WriteConditions { waited: false, ..WROTE })
         );
         assert_eq!(after(true, incarnation(2)), None);
+    }
+
+    /// Such commits are committed in the engine, and their clients have an OK. A rewind would lose them.
+    #[test]
+    fn commits_that_bypassed_semi_sync_have_not_waited() {
+        let info = IncarnationInfo {
+            bypassed: true,
+            ..incarnation(1)
+        };
+        let before = stored_record(Some(WROTE));
+        let after = last_seen("db1", "c", &facts(true), info, None, false, Some(&before)).unwrap();
+        assert_eq!(after.wrote, Some(WriteConditions { waited: false, ..WROTE }));
     }
 
     #[test]

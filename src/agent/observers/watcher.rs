@@ -40,6 +40,8 @@ pub(crate) struct Watcher {
     restarting_since: Option<Moment>,
     /// The event that last described the server's health.
     logged: &'static str,
+    /// [`ProbeResult::in_doubt`] of the last probe.
+    in_doubt: bool,
 }
 
 impl Watcher {
@@ -66,6 +68,7 @@ impl Watcher {
             watermarks,
             restarting_since: Some(now()),
             logged: "",
+            in_doubt: false,
         }
     }
 
@@ -124,12 +127,13 @@ impl Watcher {
     }
 
     /// Returns when the next probe is due. Regular probes keep a fixed rate. A retry waits from the end of the failed
-    /// probe.
+    /// probe. Commits may be unprotected after an unproven heartbeat, so the next one follows at once.
     fn next_probe(&self, started: Instant, ended: Instant) -> Instant {
         let TaskContext { config, shared, .. } = &self.ctx;
         let writes_heartbeats = shared.heartbeat_epoch().is_some();
 
         match self.detector.next() {
+            Next::Interval if writes_heartbeats && self.in_doubt => ended,
             Next::Interval if writes_heartbeats => started + heartbeat_interval(&shared.config.borrow()),
             Next::Interval if self.is_switchover_target() => started + TARGET_PROBE_INTERVAL,
             Next::Interval => started + config.heartbeat.interval,
@@ -160,6 +164,7 @@ impl Watcher {
 
     /// Runs one probe, and cancels it if mysqld exits.
     async fn probe_once(&mut self) {
+        self.in_doubt = false;
         let heartbeat_row = self.ctx.shared.heartbeat_epoch().map(|epoch| Beat {
             name: self.ctx.config.name.clone(),
             epoch,
@@ -185,6 +190,7 @@ impl Watcher {
         };
         let took = now().since(started);
         self.ctx.shared.metrics.probes.observe(took.as_secs_f64());
+        self.in_doubt = probe.in_doubt;
 
         let writes_heartbeats = heartbeat_row.is_some();
         if let Some(heartbeat) = &probe.heartbeat {
@@ -220,6 +226,7 @@ impl Watcher {
         let fence_report = self.ctx.shared.prepare_reading(facts).await;
 
         self.ctx.shared.server.update(|server| {
+            server.ack_evidence = self.prober.ack_evidence();
             server.unacknowledged = probe.unacknowledged;
             server.login_denied = matches!(probe.outcome, Outcome::Refused { login_denied: true, .. });
 
@@ -383,6 +390,8 @@ impl Watcher {
         let probe_retrying = self.detector.next() == Next::Retry;
 
         self.ctx.shared.server.update(|server| {
+            // An exit cancels the probe, which may have found a bypass already.
+            server.ack_evidence = self.prober.ack_evidence();
             server.probe_retrying = probe_retrying;
             server.recovering = self.detector.is_recovering();
             server.health = match (health, server.lingering) {

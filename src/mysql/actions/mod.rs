@@ -25,6 +25,7 @@ mod plugins;
 mod relay_log;
 pub(super) mod replicate;
 mod reset_gtids;
+mod reset_semi_sync;
 
 use std::time::Duration;
 
@@ -132,6 +133,7 @@ impl Control {
             MysqlAction::AwaitAcknowledgements { count } => {
                 semisync::await_acknowledgements(&mut self.conn, *count).await
             }
+            MysqlAction::ResetSemiSync { count } => reset_semi_sync::reset(self, *count).await,
             MysqlAction::LoadSemiSync { lift } => {
                 self.reader.forget();
                 plugins::load(self, *lift).await

@@ -152,6 +152,7 @@ pub(crate) fn channel(row: &Row, at: &str) -> Result<Channel, MysqlError> {
         io_state: io_state(row),
         sql_running: row.text_or_empty("Replica_SQL_Running") == "Yes",
         retrieved: row.gtids("Retrieved_Gtid_Set", at)?,
+        read_log: row.text_or_empty("Source_Log_File"),
         read_position: row.number("Read_Source_Log_Pos").unwrap_or(0),
         row_operations: 0,
         retries_slowly: row.number("Connect_Retry") > Some(1),

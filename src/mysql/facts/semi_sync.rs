@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use mysql_ha_core::model::facts::{SemiSync, SemiSyncReplica, SemiSyncSource};
+use mysql_ha_core::model::facts::{AckCounters, SemiSync, SemiSyncReplica, SemiSyncSource};
 
 use crate::mysql::connection::dialect::SemiSync as Generation;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Connection, Row};
 use crate::mysql::replication::semisync::INFINITE_TIMEOUT;
 
-/// Lists the status variables of interest that are neither OFF nor 0. They share a lookup, because each lookup gathers
-/// all status variables.
-const STATUSES: &str = "(SELECT GROUP_CONCAT(VARIABLE_NAME) FROM performance_schema.global_status \
-     WHERE (VARIABLE_NAME LIKE 'Rpl_semi_sync_%_status' OR VARIABLE_NAME = 'Performance_schema_thread_instances_lost') \
+/// Lists the status variables of interest that are neither OFF nor 0, as `name=value`. They share a lookup, because
+/// each lookup gathers all status variables.
+const STATUSES: &str = "(SELECT GROUP_CONCAT(VARIABLE_NAME, '=', VARIABLE_VALUE) FROM performance_schema.global_status \
+     WHERE (VARIABLE_NAME LIKE 'Rpl_semi_sync_%' OR VARIABLE_NAME = 'Performance_schema_thread_instances_lost') \
      AND VARIABLE_VALUE NOT IN ('OFF', '0')) AS statuses";
 
 /// The semi-sync plugins that a server has loaded.
@@ -67,8 +67,28 @@ impl Plugins {
 
 /// Returns whether [`STATUSES`] lists the variable `name`.
 pub(super) fn has_status(row: &Row, name: &str) -> bool {
+    status(row, name).is_some()
+}
+
+/// Returns the value of the variable `name`, if [`STATUSES`] lists it.
+fn status(row: &Row, name: &str) -> Option<String> {
     let statuses = row.text_or_empty("statuses");
-    statuses.split(',').any(|status| status.eq_ignore_ascii_case(name))
+    let mut pairs = statuses.split(',').filter_map(|pair| pair.split_once('='));
+    let (_, value) = pairs.find(|(listed, _)| listed.eq_ignore_ascii_case(name))?;
+    Some(value.to_owned())
+}
+
+fn parse_counters(row: &Row, generation: Generation) -> AckCounters {
+    let counter = |suffix: &str| -> u64 {
+        let value = status(row, &format!("{}_{suffix}", generation.source()));
+        value.and_then(|value| value.parse().ok()).unwrap_or(0)
+    };
+
+    AckCounters {
+        commits: counter("yes_tx"),
+        waits: counter("tx_waits") + counter("net_waits"),
+        fallbacks: counter("no_times") + counter("no_tx"),
+    }
 }
 
 /// Parses the source plugin's status and its [`source_columns`].
@@ -81,6 +101,7 @@ fn parse_source_side(row: &Row, generation: Generation) -> SemiSyncSource {
         on: row.is_on("source_enabled") && has_status(row, &format!("{}_status", generation.source())),
         count: row.number_as("count").unwrap_or(u32::MAX),
         strict: never_falls_back && waits_before_commit && aborts_on_log_error,
+        counters: parse_counters(row, generation),
     }
 }
 

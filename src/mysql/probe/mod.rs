@@ -33,8 +33,10 @@ use crate::mysql::sessions::unlogged::DISABLE_LOGGING;
 use crate::os::clock;
 use activity::{Activity, Detail, Diagnosis};
 use classify::{Cause, cause, is_answer, is_storage_error, refusal, with_holders, write_error_outcome};
+use mysql_ha_core::health::ack_monitor::{AckMonitor, Confirmation, Sample};
 use mysql_ha_core::health::detector::Outcome;
 use mysql_ha_core::health::write_progress::WriteProgress;
+use mysql_ha_core::model::ack_evidence::AckEvidence;
 use mysql_ha_core::model::facts::{ServerFacts, ack_senders};
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::message::Message;
@@ -80,6 +82,8 @@ pub struct ProbeResult {
     pub commit_time: Option<Duration>,
     /// A heartbeat has returned without a GTID, although no filter excludes it.
     pub unlogged: bool,
+    /// A heartbeat has returned without a sign that it waited, and further ones must show why.
+    pub in_doubt: bool,
 }
 
 impl From<Outcome> for ProbeResult {
@@ -92,6 +96,7 @@ impl From<Outcome> for ProbeResult {
             heartbeat: None,
             commit_time: None,
             unlogged: false,
+            in_doubt: false,
         }
     }
 }
@@ -123,11 +128,14 @@ pub struct Prober {
     /// See [`ProbeResult::commit_time`].
     commit_time: Option<Duration>,
     progress: WriteProgress,
-    /// The heartbeat in flight, with the ack count that was in force when it was sent.
+    acks: AckMonitor,
+    /// The heartbeat in flight, with the ack count that was configured when it was sent.
     in_flight: Heartbeat,
     sequence: u64,
     /// See [`ProbeResult::unlogged`].
     unlogged: bool,
+    /// See [`ProbeResult::in_doubt`].
+    in_doubt: bool,
 }
 
 /// The connection on which a probe reads the facts.
@@ -195,6 +203,11 @@ fn row_name(beat: &Beat, facts: &ServerFacts) -> String {
     }
 }
 
+/// Returns the untagged GTIDs of `executed` that originate on the server `uuid`.
+fn own_gtids(executed: &GtidSet, uuid: &str) -> GtidSet {
+    GtidSet::all_of(uuid).intersection(&executed.of_server(uuid))
+}
+
 /// Runs a write that goes to the binary log. `login` is the timeout for connecting.
 async fn write_logged(conn: &mut LazyConnection, sql: &str, login: Duration) -> Result<(), MysqlError> {
     let was_open = conn.id().is_some();
@@ -242,13 +255,20 @@ impl Prober {
             unacknowledged: None,
             commit_time: None,
             progress: WriteProgress::default(),
+            acks: AckMonitor::default(),
             in_flight: Heartbeat::default(),
             sequence: 0,
             unlogged: false,
+            in_doubt: false,
             target,
             admin,
             schema,
         }
+    }
+
+    /// Returns what the probes have shown about the acknowledgements of this server's commits.
+    pub fn ack_evidence(&self) -> AckEvidence {
+        self.acks.evidence()
     }
 
     /// Probes once, waiting up to `limit` for each step. Writes the heartbeat if `beat` is given.
@@ -276,6 +296,15 @@ impl Prober {
             }
             ReadResult::Read(Reading::Facts(fresh), requested_at) => {
                 self.progress.record_executed(fresh.executed.count());
+                if let Some(beat) = beat
+                    && fresh.writable()
+                {
+                    self.acks.observe(Sample {
+                        epoch: beat.epoch,
+                        semi_sync: fresh.semi_sync,
+                        own_transactions: own_gtids(&fresh.executed, &fresh.server_uuid).count(),
+                    });
+                }
                 facts = Some((*fresh, requested_at));
                 self.facts = facts.clone();
             }
@@ -315,15 +344,18 @@ impl Prober {
             unsupported: None,
             heartbeat,
             unlogged: std::mem::take(&mut self.unlogged),
+            in_doubt: std::mem::take(&mut self.in_doubt),
         }
     }
 
-    /// Starts afresh for a new mysqld process. Only the heartbeat's sequence number carries over.
+    /// Starts afresh for a new mysqld process. The heartbeat's sequence number carries over, and so does the evidence
+    /// of commits that no replica has acknowledged.
     fn reset_for(&mut self, incarnation: &str) {
         let fresh = Self::new(self.target.clone(), self.admin.clone(), self.schema.clone());
         *self = Self {
             incarnation: incarnation.to_owned(),
             sequence: self.sequence,
+            acks: std::mem::take(&mut self.acks),
             ..fresh
         };
     }
@@ -537,6 +569,7 @@ impl Prober {
             ack_senders: ack_senders(&facts.dump_threads),
         };
 
+        self.acks.heartbeat_sent();
         self.sequence += 1;
         let sql = format!(
             "{} {COLUMNS} VALUES ('primary', {}, {}, {}, UTC_TIMESTAMP(6))",
@@ -566,16 +599,16 @@ impl Prober {
         let _ = tokio::time::timeout(limit, ping).await;
     }
 
-    /// Checks that the heartbeat has extended the GTID history, and that semi-sync was not switched off meanwhile.
+    /// Checks that the heartbeat has extended the GTID history, and whether it has waited for acknowledgements.
     /// Returns the confirmed heartbeat, or `None` if it proves nothing.
     async fn confirm_heartbeat(&mut self, limit: Duration) -> Option<Heartbeat> {
         let mut reader = self.reader.idle()?;
         let mut heartbeat = self.in_flight.clone();
         let (facts, _) = self.facts.as_ref()?;
 
-        let own_executed = heartbeat.executed.of_server(&facts.server_uuid);
-        let before = GtidSet::all_of(&facts.server_uuid).intersection(&own_executed);
-        let after = reader.after_commit(heartbeat.acknowledged_by.is_some(), limit).await?;
+        let before = own_gtids(&heartbeat.executed, &facts.server_uuid);
+        let may_have_waited = heartbeat.acknowledged_by.take().is_some() && facts.heartbeat_not_logged.is_none();
+        let after = reader.after_commit(may_have_waited, limit).await?;
 
         // A filtered heartbeat is reported as such, and the clients' commits are still logged.
         self.unlogged = after.own_gtids == before && facts.heartbeat_not_logged.is_none();
@@ -583,16 +616,21 @@ impl Prober {
             return None;
         }
 
-        // The heartbeat counts as acknowledged only if semi-sync is still in force after it.
-        if let Some(count_before) = heartbeat.acknowledged_by.take() {
-            let Some(current) = &after.acks else {
-                return Some(heartbeat);
+        if let Some(current) = &after.acks {
+            let sample = Sample {
+                epoch: heartbeat.epoch,
+                semi_sync: current.semi_sync,
+                own_transactions: after.own_gtids.count(),
             };
-            let Some(count_after) = current.semi_sync.waits_for_any() else {
-                return Some(heartbeat);
-            };
-
-            heartbeat.acknowledged_by = Some(count_before.min(count_after));
+            match self.acks.heartbeat_returned(sample) {
+                Confirmation::Acknowledged(count) => heartbeat.acknowledged_by = Some(count),
+                Confirmation::NotEnforced => {}
+                Confirmation::InDoubt => {
+                    self.in_doubt = true;
+                    return None;
+                }
+                Confirmation::Skipped => return None,
+            }
             heartbeat.ack_senders.extend(ack_senders(&current.dump_threads));
         }
 

@@ -103,6 +103,19 @@ async fn set_source_off(conn: &mut LazyConnection, doing: &'static str) -> Resul
     Ok(())
 }
 
+/// Disables source-side semi-sync, unless the same statement finds a commit waiting. Returns whether it is off then.
+pub(crate) async fn disable_source_unless_commits_wait(conn: &mut LazyConnection) -> Result<bool, ControlError> {
+    let statement = |generation: SemiSync| {
+        format!(
+            "SET GLOBAL {0}_enabled=(SELECT VARIABLE_VALUE <> '0' FROM performance_schema.global_status \
+             WHERE VARIABLE_NAME = '{0}_wait_sessions')",
+            generation.source()
+        )
+    };
+    try_generations(conn, "resetting semi-sync", statement).await?;
+    Ok(is_enabled(conn, SemiSync::source).await? == Some(false))
+}
+
 /// Disables source-side semi-sync on a server that becomes a replica. Fails if a commit is waiting.
 pub(crate) async fn disable_source(conn: &mut LazyConnection) -> Result<(), ControlError> {
     let source_is_enabled = check_no_waiting_commits(conn).await?;

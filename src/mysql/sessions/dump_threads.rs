@@ -65,17 +65,24 @@ fn looks_like_uuid(text: &str) -> bool {
     text.len() == UUID_LENGTH && text.chars().all(|c| c.is_ascii_hexdigit() || c == '-')
 }
 
-/// Executes `MysqlAction::DisconnectReplicas`: kills the semi-sync dump threads of these replicas.
-pub(crate) async fn disconnect(
-    conn: &mut LazyConnection,
-    replicas: &BTreeSet<String>,
-) -> Result<ActionResult, ControlError> {
+/// Returns the dump threads whose replicas acknowledge commits.
+pub(crate) async fn semi_sync(conn: &mut LazyConnection) -> Result<Vec<DumpThread>, ControlError> {
     let rows = conn
         .rows(QUERY, STATEMENT_TIMEOUT)
         .await
         .doing("listing dump threads")?;
     let mut threads = parse(&rows);
-    threads.retain(|thread| thread.semi_sync && replicas.contains(&thread.replica));
+    threads.retain(|thread| thread.semi_sync);
+    Ok(threads)
+}
+
+/// Executes `MysqlAction::DisconnectReplicas`: kills the semi-sync dump threads of these replicas.
+pub(crate) async fn disconnect(
+    conn: &mut LazyConnection,
+    replicas: &BTreeSet<String>,
+) -> Result<ActionResult, ControlError> {
+    let mut threads = semi_sync(conn).await?;
+    threads.retain(|thread| replicas.contains(&thread.replica));
 
     let ids = threads.iter().map(|thread| thread.connection).collect();
     conn.kill(ids).await.doing("disconnecting a semi-sync replica")?;

@@ -19,7 +19,7 @@ use mysql_ha_core::readiness::Readiness;
 use super::{AgentFixture, tool};
 
 /// The stable metric names (`docs/reference/metrics.md`).
-const NAMES: [&str; 35] = [
+const NAMES: [&str; 37] = [
     "standby",
     "standby_lag_seconds",
     "site_switchover_ready",
@@ -45,6 +45,8 @@ const NAMES: [&str; 35] = [
     "unmanaged_semi_sync_replicas",
     "guard_up",
     "degraded",
+    "semi_sync_bypassed",
+    "semi_sync_bypasses_total",
     "errant_transactions",
     "data_differs",
     "last_verified_timestamp_seconds",

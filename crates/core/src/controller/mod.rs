@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::admin::{maintenance, restore};
 use super::context::{Context, Term, failsafe_deadline};
 use super::decision::{Decision, Lag, Outcome, Ruling, try_rule};
-use super::durability::{acks, history, unmanaged};
+use super::durability::{acks, bypass, history, unmanaged};
 use super::eligibility::{non_sync, policy, problems};
 use super::fencing::failsafe;
 use super::hooks::pre_promote;
@@ -229,7 +229,12 @@ impl Controller {
             safety::writable_without_lease(ctx, local, adopting)
         );
 
-        if !local.switchover.is_disabling_writes() {
+        let is_disabling_writes = local.switchover.is_disabling_writes();
+        try_rule!(
+            Rule::SemiSyncBypassed,
+            bypass::respond(ctx, &local.unmanaged, is_disabling_writes)
+        );
+        if !is_disabling_writes {
             try_rule!(Rule::RaiseAckCount, unmanaged::raise_ack_count(ctx, &local.unmanaged));
         }
         if let State::Replica(replica) = state

@@ -9,6 +9,7 @@ use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::records::Topology;
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
+use crate::retry;
 
 /// Returns since when commits have certainly waited for `count` acknowledgements (0 means semi-sync is off). Until
 /// then, returns the next action, if any, as the error.
@@ -54,6 +55,12 @@ pub(super) fn enforced_since(
     let awaits_reading = set_at.is_some() && !was_read_after_set;
     if awaits_reading {
         return Err(None);
+    }
+
+    // After a fallback to asynchronous replication, the status can stay OFF although semi-sync is enabled.
+    let stays_off = count > 0 && was_read_after_set && facts.semi_sync.source.is_some_and(|source| !source.on);
+    if stays_off && ctx.attempts(MysqlKind::ResetSemiSync).is_due(retry::RESET_SEMI_SYNC) {
+        return Err(Some(MysqlAction::ResetSemiSync { count }));
     }
     Err(Some(MysqlAction::AwaitAcknowledgements { count }))
 }

@@ -342,7 +342,7 @@ pub(crate) fn on_primary(ctx: &Context<'_>, history: &mut History, sync: &mut Sy
     // A late acknowledgement for the deleted log releases the first new commits, which no replica has.
     let has_committed = unlogged || !ctx.facts()?.executed.is_empty();
     let may_degrade = ctx.view.config.degrade.times.is_some();
-    if topology.record.durability.is_enforced() && !may_degrade && !has_committed {
+    if topology.record.durability.requires_acks() && !may_degrade && !has_committed {
         return detach_self(ctx, history);
     }
 
@@ -350,6 +350,7 @@ pub(crate) fn on_primary(ctx: &Context<'_>, history: &mut History, sync: &mut Sy
     let mut next = topology.record.clone();
     next.detach_all_but(ctx.me());
     next.durability.degraded = is_lossless;
+    next.durability.bypass = None;
     next.durability.floor = GtidSet::new();
     next.forgotten = None;
 

@@ -95,12 +95,12 @@ pub(super) fn maintenance_allows_degrading(ctx: &Context<'_>, name: &str) -> boo
 }
 
 /// Returns the set executed before the last heartbeat, if that was sent after `since` and at least `count` members
-/// acknowledged it. A heartbeat that returned while semi-sync was briefly off proves nothing, even if every probe shows
-/// it on (`docs/internals/hazards.md#9-semi-sync-fallback`).
+/// acknowledged it. Returns `None` if a later commit may have no acknowledgement, because that set would not cover it
+/// (`docs/internals/hazards.md#45-commits-that-do-not-wait`).
 pub(super) fn acknowledged_since<'a>(ctx: &Context<'a>, since: Moment, count: u32) -> Option<&'a GtidSet> {
     let heartbeat = ctx.view.server.heartbeat.as_ref()?;
     let acks = member_acks(&ctx.topology()?.record, heartbeat);
-    if heartbeat.sent <= since || acks < count {
+    if heartbeat.sent <= since || acks < count || ctx.view.server.ack_evidence.bypass.is_some() {
         return None;
     }
     Some(&heartbeat.executed)

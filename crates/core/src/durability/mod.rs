@@ -2,9 +2,11 @@
 
 mod ack_count;
 pub(super) mod acks;
+pub(crate) mod bypass;
 pub(crate) mod counters;
 pub(crate) mod eviction;
 pub(crate) mod history;
+pub(crate) mod log_order;
 pub(super) mod members;
 pub(super) mod plugins;
 pub(super) mod semi_sync;

@@ -54,13 +54,12 @@ pub(crate) fn count_acks(ctx: &Context<'_>, state: &mut SyncState, carried_over:
         report_age: timing::report_age(&ctx.view.snapshot),
     };
     let received = |set: &GtidSet| enough_have_received(ctx, durability, set);
-    state
-        .degrade
-        .observe(policy, durability.degraded, acks, received, ctx.now);
+    let is_async = !durability.requires_acks();
+    state.degrade.observe(policy, is_async, acks, received, ctx.now);
 
     let (failures, _) = state.degrade.consecutive();
     let acks_are_missing = failures > 0 || server.unacknowledged.is_some();
-    if acks_are_missing && !durability.degraded {
+    if acks_are_missing && !is_async {
         *carried_over = Some(state.degrade.clone());
     }
 }
@@ -82,10 +81,10 @@ pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcom
         return None;
     }
 
-    if topology.record.durability.degraded {
-        disable_while_degraded(ctx, state, topology)
-    } else {
+    if topology.record.durability.requires_acks() {
         record_degraded_if_needed(ctx, state, topology)
+    } else {
+        disable_while_degraded(ctx, state, topology)
     }
 }
 
@@ -120,10 +119,7 @@ fn record_degraded_if_needed(
     };
 
     state.degraded_over = Some(topology.version);
-    let next = Durability {
-        degraded: true,
-        ..durability.clone()
-    };
+    let next = durability.degraded_to_async();
     let text = format!(
         "{cause}; degrading to asynchronous replication: new commits may exist only on the primary, and automatic \
          failover is off"
@@ -212,7 +208,7 @@ pub(crate) fn write_marker(ctx: &Context<'_>, state: &mut SyncState) -> Option<O
     state
         .markers
         .retain(|name, _| durability.sync.contains(name) && is_acknowledging(ctx, name));
-    if durability.degraded {
+    if !durability.requires_acks() {
         return None;
     }
 
@@ -292,7 +288,7 @@ pub(crate) fn enforce(ctx: &Context<'_>, unmanaged: &Tracker) -> Option<Outcome>
 
     let member_acks = settings::higher_ack_count(ctx, durability).unwrap_or(durability.ack_count());
     let count = unmanaged.ack_count(member_acks);
-    if durability.degraded || ctx.facts()?.semi_sync.waits_for_exactly(count) {
+    if !durability.requires_acks() || ctx.facts()?.semi_sync.waits_for_exactly(count) {
         return None;
     }
 
@@ -310,7 +306,9 @@ pub(crate) fn restore(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &Trac
 
     let enough_acknowledge = durability.is_enough(acknowledging_members(ctx, durability).count());
     let degrades_for_maintenance = degrades_for(ctx, durability).is_some();
-    if !enough_acknowledge || degrades_for_maintenance || !state.degrade.may_restore(ctx.view.config.degrade) {
+    // After a bypass, semi-sync is on already, and the replicas were not at fault.
+    let may_restore = durability.requires_acks() || state.degrade.may_restore(ctx.view.config.degrade);
+    if !enough_acknowledge || degrades_for_maintenance || !may_restore {
         state.ack_count_change = None;
         return None;
     }
@@ -329,6 +327,7 @@ pub(crate) fn restore(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &Trac
 
     let next = Durability {
         degraded: false,
+        bypass: None,
         floor: watermark.clone(),
         ..durability.clone()
     };
@@ -342,6 +341,14 @@ pub(crate) fn describe(ctx: &Context<'_>) -> Option<Message> {
     let durability = &topology.record.durability;
     if !durability.degraded {
         return None;
+    }
+
+    if let Some(bypass) = durability.bypass {
+        let description = Message::new(format!("degraded: {bypass}"));
+        return Some(match ctx.attempts(MysqlKind::ResetSemiSync).failure() {
+            Some(failure) => description.and(failure.why.clone().context("cannot reset semi-sync")),
+            None => description,
+        });
     }
 
     let count = acknowledging_members(ctx, durability).count();

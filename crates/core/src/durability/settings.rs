@@ -50,10 +50,11 @@ fn lossless_agents<'a>(ctx: &Context<'a>) -> impl Iterator<Item = &'a str> {
         .map(|agent| agent.name.as_str())
 }
 
-/// Returns our configured ack count if it exceeds the recorded one and enough members acknowledge.
+/// Returns our configured ack count if it exceeds the recorded one, enough members acknowledge, and the cluster is not
+/// degraded.
 pub(super) fn higher_ack_count(ctx: &Context<'_>, durability: &Durability) -> Option<u32> {
     let configured = with_configured_ack_count(ctx, durability);
-    if configured.ack_count() <= durability.ack_count() {
+    if durability.degraded || configured.ack_count() <= durability.ack_count() {
         return None;
     }
 
@@ -140,14 +141,11 @@ fn leave_lossless(
     topology: &Versioned<Topology>,
 ) -> Option<Outcome> {
     let durability = &topology.record.durability;
-    if !durability.degraded {
+    if durability.requires_acks() {
         state.ack_count_change = None;
         state.degraded_over = Some(topology.version);
 
-        let next = Durability {
-            degraded: true,
-            ..durability.clone()
-        };
+        let next = durability.degraded_to_async();
         let text = "failover.durability is changing to async; semi-sync will be disabled";
         return Some(record_with_incident(ctx, topology, next, text.to_owned()));
     }

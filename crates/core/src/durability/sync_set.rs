@@ -39,9 +39,9 @@
 //! - A delayed write clears `degraded` after semi-sync was disabled again, so unreplicated commits look protected. →
 //!   The primary rewrites `topology` before it disables semi-sync, which makes older writes fail
 //!   (`semi_sync::degrade`).
-//! - Source-side semi-sync is off, has timed out, or has too low an ack count
-//!   (`docs/internals/hazards.md#9-semi-sync-fallback`). → Every probe checks it. If it cannot be enforced, the cluster
-//!   is recorded as degraded, which prevents automatic promotion.
+//! - A commit returns without its acknowledgements (`docs/internals/hazards.md#45-commits-that-do-not-wait`). → Every
+//!   probe checks for that. The cluster is recorded as degraded, which prevents automatic promotion
+//!   ([`super::bypass`]).
 
 use super::members::{
     acknowledged_since, acknowledging_members, as_lossless_leader, as_lossless_primary, is_acknowledging,

@@ -112,7 +112,7 @@ impl Tracker {
     ) -> BTreeMap<String, Option<Moment>> {
         let mut replicas: BTreeMap<_, _> = connected(ctx).into_keys().map(|id| (id, None)).collect();
 
-        let commits_wait_here = topology.durability.is_enforced() && is_writer(ctx, topology);
+        let commits_wait_here = topology.durability.requires_acks() && is_writer(ctx, topology);
         if !commits_wait_here {
             return replicas;
         }
@@ -249,7 +249,7 @@ pub(crate) fn raise_ack_count(ctx: &Context<'_>, tracker: &Tracker) -> Option<Ou
     let durability = &ctx.topology()?.record.durability;
     let count = tracker.ack_count(durability.ack_count());
     let has_unmanaged = count > durability.ack_count();
-    if !has_unmanaged || durability.degraded {
+    if !has_unmanaged || !durability.requires_acks() {
         return None;
     }
 

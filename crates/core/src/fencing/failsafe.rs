@@ -11,9 +11,9 @@
 //! # Race conditions, case by case
 //!
 //! 1. **A heartbeat returns late.** The window starts before it was sent (`Heartbeat::sent`).
-//! 2. **It returned without an acknowledgement**, because semi-sync timed out, was disabled or had a lower ack count
-//!    (`docs/internals/hazards.md#9-semi-sync-fallback`). It counts only if semi-sync strictly enforced the recorded
-//!    ack count both before it was sent and after it returned (`Heartbeat::acknowledged_by`).
+//! 2. **It returned without an acknowledgement** (`docs/internals/hazards.md#45-commits-that-do-not-wait`). It counts
+//!    only if semi-sync strictly enforced the recorded ack count throughout, and the server counted a wait
+//!    ([`crate::health::ack_monitor`]).
 //! 3. **It was written in an earlier epoch.** A heartbeat counts only in the epoch of its lease.
 //! 4. **`topology` changes while the primary cannot read it.** The winner of a new epoch has waited P. Only the holder
 //!    of `master` changes S or k, in the order of `core::durability::sync_set`, so S contains every

@@ -1,5 +1,6 @@
-//! The failure detector.
+//! What the probes show about the local server.
 
+pub mod ack_monitor;
 pub mod detector;
 pub(crate) mod freshness;
 pub(crate) mod renewals;

@@ -180,6 +180,8 @@ pub struct Channel {
     pub sql_running: bool,
     /// `Retrieved_Gtid_Set`.
     pub retrieved: GtidSet,
+    /// `Source_Log_File`. Empty until the IO thread has connected to this source.
+    pub read_log: String,
     /// `Read_Source_Log_Pos`, in bytes. Unlike `retrieved`, it advances within a transaction.
     pub read_position: u64,
     /// Rows that the applier threads have read or written. 0 if unknown, or if there is nothing to apply.
@@ -273,7 +275,7 @@ impl SemiSync {
         self.waits_for(count) && !self.waits_for(count.saturating_add(1))
     }
 
-    /// Returns the enforced ack count, or `None` if a commit can return unacknowledged.
+    /// Returns the configured ack count, or `None` if the settings let a commit return unacknowledged.
     #[must_use]
     pub fn waits_for_any(&self) -> Option<u32> {
         self.source
@@ -298,6 +300,30 @@ pub struct SemiSyncSource {
     /// Commits wait before the engine commit, without a timeout, even if no replica is connected or the binary log
     /// fails (`docs/internals/hazards.md#9-semi-sync-fallback`).
     pub strict: bool,
+    /// What the plugin has done so far.
+    pub counters: AckCounters,
+}
+
+/// The source plugin's status counters (`Rpl_semi_sync_source_*`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct AckCounters {
+    /// `yes_tx`: the groups of commits that it took for acknowledged.
+    pub commits: u64,
+    /// `tx_waits` plus `net_waits`: how often a commit has waited, or a dump thread has asked for an acknowledgement.
+    pub waits: u64,
+    /// `no_times` plus `no_tx`: how often it was switched off, or has let a commit pass as asynchronous.
+    pub fallbacks: u64,
+}
+
+impl AckCounters {
+    /// Returns the increase of each counter. That is 0 for one that was reset, as by `FLUSH STATUS`.
+    pub(crate) fn since(self, earlier: Self) -> Self {
+        Self {
+            commits: self.commits.saturating_sub(earlier.commits),
+            waits: self.waits.saturating_sub(earlier.waits),
+            fallbacks: self.fallbacks.saturating_sub(earlier.fallbacks),
+        }
+    }
 }
 
 /// The replica side (`rpl_semi_sync_replica_*`).

@@ -2,6 +2,7 @@
 //!
 //! What clients need too is in `crates/topology`.
 
+pub mod ack_evidence;
 pub mod action;
 pub mod backlog;
 pub mod duration;

@@ -33,6 +33,8 @@ rules! {
     WritableNonMember,
     /// Writable without a valid lease: fence.
     WritableWithoutLease,
+    /// Primary whose commits did not wait for acknowledgements: record that, and make them wait again.
+    SemiSyncBypassed,
     /// Primary with an unmanaged semi-sync replica: raise the ack count.
     RaiseAckCount,
     /// ZooKeeper just lost, and the primary does not answer: stop the IO thread early.
@@ -157,6 +159,8 @@ rules! {
     AwaitPreVotes,
     /// No primary: clear `topology.primary`.
     ClearPrimary,
+    /// No primary, and its last binary log sorts before the previous one: record that before voting.
+    RecordLogOrder,
     /// Switchover to another server: wait.
     AwaitHandover,
     /// Switchover to this server: catch up, claim.

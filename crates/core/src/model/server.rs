@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::ack_evidence::AckEvidence;
 use super::backlog::ApplyRate;
 use super::facts::ServerFacts;
 use super::fence::FenceStatus;
@@ -117,6 +118,8 @@ pub struct Server {
     /// The heartbeats before it, newest first and without GTID sets. The failsafe relies on them while the ack count
     /// is being raised for an unmanaged replica.
     pub earlier_heartbeats: Vec<Heartbeat>,
+    /// Whether this server's commits have waited for acknowledgements, in its last epoch as the primary.
+    pub ack_evidence: AckEvidence,
     /// Since when the heartbeat, or a client's commit in its place, has awaited an acknowledgement.
     pub unacknowledged: Option<Moment>,
     /// The `fence` subcommand has left its marker in `state_dir`.
@@ -272,8 +275,7 @@ pub struct Heartbeat {
     pub executed: GtidSet,
     /// The epoch it was written for.
     pub epoch: u64,
-    /// The ack count that semi-sync strictly enforced both before the heartbeat was sent and after it returned
-    /// (`docs/internals/hazards.md#9-semi-sync-fallback`). None if unknown.
+    /// How many acknowledgements it is proven to have ([`crate::health::ack_monitor`]). None without such proof.
     pub acknowledged_by: Option<u32>,
     /// The semi-sync replicas that were connected before it was sent or after it returned.
     pub ack_senders: BTreeSet<String>,

@@ -50,7 +50,8 @@ pub(super) fn failover_from(ctx: &Context<'_>, topology: &Topology, primary: &st
     if policy::paused_lease(ctx) {
         return Readiness::Paused;
     }
-    if topology.is_lossless() && (topology.durability.degraded || topology.durability.sync.is_empty()) {
+    let is_degraded = topology.durability.degraded || ctx.detected_bypass().is_some();
+    if topology.is_lossless() && (is_degraded || topology.durability.sync.is_empty()) {
         return Readiness::Degraded;
     }
     if unmanaged_on_primary(&ctx.view.snapshot).is_some_and(|report| !report.protected) {

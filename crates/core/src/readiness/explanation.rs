@@ -42,6 +42,7 @@ pub(super) fn describe(
 ) -> Message {
     let text = match readiness {
         Readiness::Ready => return describe_ready(ctx, lost),
+        Readiness::Degraded => return describe_degraded(ctx),
         Readiness::NoQuorum => return describe_no_quorum(ctx),
         Readiness::Cooldown => return describe_cooldown(ctx, cooldown.unwrap_or_default()),
         Readiness::LoginRefused | Readiness::Unproven | Readiness::WouldBlock | Readiness::AwaitingStandby => {
@@ -53,7 +54,6 @@ pub(super) fn describe(
         Readiness::NoPrimary if policy::paused_lease(ctx) => "no server is writable, and automatic failover is paused",
         Readiness::NoPrimary => "no server is writable: a failover is in progress or blocked",
         Readiness::Paused => "automatic failover is paused",
-        Readiness::Degraded => "durability is degraded: acknowledged writes may exist only on the primary",
         Readiness::UnmanagedReplica => "writes acknowledged only by an unmanaged semi-sync replica would be lost",
         Readiness::NoCandidate => "no replica is eligible for promotion",
         Readiness::NotAutomatic if ctx.last_writer().is_some_and(|primary| is_manual(ctx, primary)) => {
@@ -63,6 +63,15 @@ pub(super) fn describe(
         Readiness::TooFarBehind => "every candidate lags by more than failover.max_lag",
     };
     Message::new(text)
+}
+
+/// Says that the replicas may lack writes, and why if semi-sync was bypassed.
+fn describe_degraded(ctx: &Context<'_>) -> Message {
+    let message = Message::new("durability is degraded: acknowledged writes may exist only on the primary");
+    match ctx.bypass() {
+        Some(bypass) => message.and(bypass.to_string()),
+        None => message,
+    }
 }
 
 /// Says how long the cooldown lasts, and whether it still applies to a dead host.

@@ -119,7 +119,7 @@ pub struct WriteConditions {
     pub epoch: u64,
     /// `topology` said `lossless`, not degraded.
     pub lossless: bool,
-    /// At the last probe, semi-sync waited before the engine commit and without a timeout.
+    /// At the last probe, semi-sync waited before the engine commit and without a timeout, and was not bypassed.
     pub waited: bool,
 }
 
@@ -348,7 +348,7 @@ fn check_not_restarted(server: &StoppedServer<'_>) -> Result<(), NoRewind> {
 fn check_durability(last_seen: &LastSeen, wrote: WriteConditions) -> Result<(), NoRewind> {
     if !wrote.lossless || !wrote.waited {
         let text = "commits may have returned without a semi-sync acknowledgement (durability was async or degraded, \
-             or semi-sync was off)";
+             or semi-sync was off or bypassed)";
         return Err(NoRewind::refused(RewindRule::NotLossless, text));
     }
 

@@ -244,7 +244,11 @@ fn durability_tile(durability: &Durability) -> Tile {
         DurabilityMode::Lossless if durability.degraded => {
             tile.level = Level::Problem;
             tile.value.push_str(", DEGRADED");
-            tile.details = vec!["commits do not wait for replicas".to_owned(), sync_set];
+            let cause = match durability.bypass {
+                Some(bypass) => bypass.to_string(),
+                None => "commits do not wait for replicas".to_owned(),
+            };
+            tile.details = vec![cause, sync_set];
         }
         DurabilityMode::Lossless => {
             let replicas = plural(durability.ack_count().into(), "replica");

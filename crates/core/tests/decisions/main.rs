@@ -5,6 +5,7 @@
 mod adoption;
 mod backlog;
 mod bootstrap;
+mod bypass;
 mod containment;
 mod details;
 mod detector;

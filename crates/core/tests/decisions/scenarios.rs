@@ -34,7 +34,7 @@ fn failed() -> Health {
     }
 }
 
-fn exited(world: &mut World) {
+pub(crate) fn exited(world: &mut World) {
     world.view.server.process = Process::Exited { at: NOW };
     world.view.server.health = failed();
 }
@@ -61,6 +61,20 @@ fn build() -> Vec<Scenario> {
             world,
         })
     };
+    case(
+        Rule::SemiSyncBypassed,
+        "semi_sync_bypassed",
+        "ResetSemiSync Members",
+        "the primary's commits do not wait",
+        super::bypass::skipping(),
+    );
+    case(
+        Rule::RecordLogOrder,
+        "semi_sync_bypassed",
+        "Members",
+        "the lost primary's last binary log sorts before the previous one",
+        super::bypass::after_reading(&["binlog.000004", "binlog.000001"], |_| {}),
+    );
     case(
         Rule::PrimaryLostData,
         "mysql_down",

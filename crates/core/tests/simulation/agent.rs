@@ -7,6 +7,7 @@ use mysql_ha_core::controller::dispatcher::{Busy, Command, Dispatcher, Prerequis
 use mysql_ha_core::controller::execution::{Execution, ReadBack};
 use mysql_ha_core::decision::Decision;
 use mysql_ha_core::fencing::guard::Lease;
+use mysql_ha_core::health::ack_monitor::{AckMonitor, Confirmation};
 use mysql_ha_core::health::detector::{Config, FailureDetector, Next, Outcome};
 use mysql_ha_core::health::write_progress::{LogBytes, WriteProgress};
 use mysql_ha_core::lease::{Keeper, Schedule, writable_until};
@@ -93,6 +94,7 @@ pub(crate) struct Agent {
     /// When the running probe times out.
     probe: Option<u64>,
     heartbeat: Option<PendingHeartbeat>,
+    acks: AckMonitor,
     progress: WriteProgress,
     /// The mysqld incarnation that `heartbeat` and `progress` refer to.
     probed_incarnation: u32,
@@ -191,6 +193,7 @@ impl Agent {
             action_in_progress: None,
             probe: None,
             heartbeat: None,
+            acks: AckMonitor::default(),
             progress: WriteProgress::default(),
             probed_incarnation: 0,
             next_probe: now,
@@ -211,6 +214,14 @@ impl Agent {
         let lease = self.lease.as_ref()?.until;
         let acknowledged = self.decision.as_ref().and_then(|decision| decision.acknowledged_until);
         Some(acknowledged.map_or(lease, |until| until.max(lease)))
+    }
+
+    fn record_heartbeat(&mut self, heartbeat: Heartbeat, acknowledged_by: Option<u32>) {
+        self.watermark = heartbeat.executed.clone();
+        self.server.heartbeat = Some(Heartbeat {
+            acknowledged_by,
+            ..heartbeat
+        });
     }
 
     pub(crate) fn works(&self) -> bool {
@@ -363,13 +374,19 @@ impl World {
     fn start_probe(&mut self, i: usize, now: Moment) {
         let (agent, server) = (&mut self.agents[i], &mut self.servers[i]);
         let decision = agent.decision.as_ref().filter(|decision| decision.heartbeat_write);
+        if let Some(decision) = decision
+            && server.accepts()
+        {
+            agent.acks.observe(server.sample(decision.epoch));
+        }
         if let Some(decision) = decision.filter(|_| agent.heartbeat.is_none()) {
+            agent.acks.heartbeat_sent();
             let before = Heartbeat {
                 sent: now,
                 executed: server.executed.gtids(),
                 epoch: decision.epoch,
                 ack_senders: Default::default(),
-                acknowledged_by: Some(server.acknowledgements).filter(|count| *count > 0),
+                acknowledged_by: None,
             };
             agent.heartbeat = server
                 .commit(self.t, false)
@@ -406,14 +423,16 @@ impl World {
             );
         }
         agent.server.unacknowledged = None;
+        let mut in_doubt = false;
         let outcome = match (returned, agent.heartbeat.as_ref().filter(|_| server.answers())) {
             (Some(PendingHeartbeat { before, .. }), _) => {
-                agent.watermark = before.executed.clone();
-                let counts = before.acknowledged_by.filter(|count| *count == server.acknowledgements);
-                agent.server.heartbeat = Some(Heartbeat {
-                    acknowledged_by: counts,
-                    ..before
-                });
+                let confirmation = agent.acks.heartbeat_returned(server.sample(before.epoch));
+                in_doubt = confirmation == Confirmation::InDoubt;
+                match confirmation {
+                    Confirmation::Acknowledged(count) => agent.record_heartbeat(before, Some(count)),
+                    Confirmation::NotEnforced => agent.record_heartbeat(before, None),
+                    Confirmation::InDoubt | Confirmation::Skipped => {}
+                }
                 agent.progress.reset();
                 Outcome::Success
             }
@@ -437,6 +456,9 @@ impl World {
             },
         };
         self.probed(i, outcome);
+        if in_doubt {
+            self.agents[i].next_probe = self.t;
+        }
     }
 
     fn probed(&mut self, i: usize, outcome: Outcome) {
@@ -463,6 +485,7 @@ impl World {
         let agent = &mut self.agents[i];
         agent.detector.observe(outcome, now);
         agent.detector.tick(now);
+        agent.server.ack_evidence = agent.acks.evidence();
         agent.server.health = agent.detector.health().clone();
         agent.server.recovering = agent.detector.is_recovering();
         agent.server.process = agent.detector.process();

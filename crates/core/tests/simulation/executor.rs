@@ -233,6 +233,12 @@ impl World {
                 }
                 Done::Yes
             }
+            MysqlAction::ResetSemiSync { count } => {
+                for tx in self.servers[i].reset_semi_sync(*count) {
+                    self.acknowledge(i, tx);
+                }
+                Done::Yes
+            }
             MysqlAction::PersistReadOnly => {
                 self.servers[i].persisted_read_only = true;
                 Done::Yes

@@ -17,6 +17,7 @@
 
 mod agent;
 mod backlog;
+mod bypass;
 mod client;
 mod clone;
 mod disk;

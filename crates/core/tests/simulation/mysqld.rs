@@ -4,7 +4,10 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use mysql_ha_core::model::facts::{Channel, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts};
+use mysql_ha_core::health::ack_monitor::Sample;
+use mysql_ha_core::model::facts::{
+    AckCounters, Channel, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts,
+};
 use mysql_ha_core::model::gtid::GtidSet;
 
 use super::clone::CloneJob;
@@ -96,6 +99,8 @@ pub(crate) struct Replication {
     pub(crate) acknowledges: bool,
     /// The read position in the source's log.
     pub(crate) position: usize,
+    /// It has passed the source's [`Mysqld::renamed_at`].
+    pub(crate) has_renamed_log: bool,
     /// How many bytes of the transaction at `position` have arrived. A new connection starts it again.
     pub(crate) partial: u64,
     /// No transaction arrives before this time: the source is searching its binary logs.
@@ -146,6 +151,13 @@ pub(crate) struct Mysqld {
     pub(crate) channel: Option<Replication>,
     pub(crate) waiting: Vec<Waiting>,
     pub(crate) acknowledgements: u32,
+    /// Commits return at once although semi-sync is on, until it is disabled.
+    pub(crate) skips_waits: bool,
+    /// Only a restart ends `skips_waits`.
+    pub(crate) ignores_resets: bool,
+    /// The position at which a binary log began whose name sorts before the previous one.
+    pub(crate) renamed_at: Option<usize>,
+    counters: AckCounters,
     /// `rpl_semi_sync_replica_enabled`. It takes effect when the IO thread starts.
     pub(crate) replica_enabled: bool,
     /// The replication account in the agent's configuration.
@@ -188,6 +200,7 @@ impl Mysqld {
             connected: true,
             acknowledges: acknowledgements > 0,
             position: 0,
+            has_renamed_log: false,
             partial: 0,
             first_arrival: 0,
             readmit: Some(1),
@@ -215,6 +228,10 @@ impl Mysqld {
             channel,
             waiting: vec![],
             acknowledgements: if is_replica { 0 } else { acknowledgements },
+            skips_waits: false,
+            ignores_resets: false,
+            renamed_at: None,
+            counters: AckCounters::default(),
             replica_enabled: is_replica && acknowledgements > 0,
             user,
             locked: BTreeMap::new(),
@@ -278,7 +295,8 @@ impl Mysqld {
             at = Some(self.log.len());
             self.log.push(tx);
             self.binlog_bytes += bytes;
-            if self.acknowledgements == 0 {
+            if self.required_acks() == 0 {
+                self.count_commit();
                 self.execute(tx);
                 return Some((tx, true));
             }
@@ -365,16 +383,45 @@ impl Mysqld {
 
     /// Sets the ack count. Returns the client commits that complete as a result.
     pub(crate) fn wait_for(&mut self, acknowledgements: u32) -> Vec<Tx> {
+        if acknowledgements == 0 && self.acknowledgements > 0 {
+            self.counters.fallbacks += 1;
+            self.skips_waits &= self.ignores_resets;
+        }
         self.acknowledgements = acknowledgements;
         self.answer()
     }
 
+    /// Runs `ResetSemiSync`. Returns the client commits that complete as a result.
+    pub(crate) fn reset_semi_sync(&mut self, acknowledgements: u32) -> Vec<Tx> {
+        if self.awaiting_acknowledgement().next().is_none() {
+            self.wait_for(0);
+        }
+        self.wait_for(acknowledgements)
+    }
+
+    fn required_acks(&self) -> usize {
+        if self.skips_waits {
+            return 0;
+        }
+        usize::try_from(self.acknowledgements).unwrap()
+    }
+
+    fn count_commit(&mut self) {
+        if self.acknowledgements > 0 {
+            self.counters.commits += 1;
+            self.counters.waits += u64::from(!self.skips_waits);
+        }
+    }
+
     fn answer(&mut self) -> Vec<Tx> {
-        let enough = usize::try_from(self.acknowledgements).unwrap();
+        let enough = self.required_acks();
         let (done, waiting): (Vec<Waiting>, Vec<Waiting>) = std::mem::take(&mut self.waiting)
             .into_iter()
             .partition(|waiting| waiting.at.is_some() && waiting.by.len() >= enough);
         self.waiting = waiting;
+        if !done.is_empty() {
+            self.count_commit();
+        }
         done.iter().for_each(|done| self.execute(done.tx));
         if self.is_held && self.waiting.is_empty() {
             self.cancel_read_only();
@@ -512,6 +559,8 @@ impl Mysqld {
         self.offline = false;
         self.cancel_read_only();
         self.acknowledgements = 0;
+        self.skips_waits = false;
+        self.counters = AckCounters::default();
         // Never persisted: a returning replica must not acknowledge before it is recorded.
         self.replica_enabled = false;
         for tx in self.log.clone() {
@@ -543,6 +592,7 @@ impl Mysqld {
             connected: false,
             acknowledges,
             position,
+            has_renamed_log: false,
             partial: 0,
             first_arrival: 0,
             readmit: None,
@@ -580,6 +630,12 @@ impl Mysqld {
                 io: io(channel),
                 sql_running: channel.sql,
                 retrieved: self.retrieved.gtids(),
+                read_log: if channel.has_renamed_log {
+                    "binlog.1000000"
+                } else {
+                    "binlog.999999"
+                }
+                .into(),
                 read_position: self.received_bytes,
                 io_state: Default::default(),
                 retries_slowly: false,
@@ -617,20 +673,34 @@ impl Mysqld {
                 .map(|newest| Duration::from_millis(now.saturating_sub(newest))),
             heartbeat_table: true,
             dump_threads: Vec::new(),
-            semi_sync: SemiSync {
-                source: Some(SemiSyncSource {
-                    on: self.acknowledgements > 0,
-                    count: self.acknowledgements.max(1),
-                    strict: true,
-                }),
-                replica: Some(SemiSyncReplica {
-                    enabled: self.replica_enabled,
-                    active: self
-                        .channel
-                        .as_ref()
-                        .is_some_and(|channel| channel.connected && channel.acknowledges),
-                }),
-            },
+            semi_sync: self.semi_sync(),
+        }
+    }
+
+    fn semi_sync(&self) -> SemiSync {
+        SemiSync {
+            source: Some(SemiSyncSource {
+                on: self.acknowledgements > 0,
+                count: self.acknowledgements.max(1),
+                strict: true,
+                counters: self.counters,
+            }),
+            replica: Some(SemiSyncReplica {
+                enabled: self.replica_enabled,
+                active: self
+                    .channel
+                    .as_ref()
+                    .is_some_and(|channel| channel.connected && channel.acknowledges),
+            }),
+        }
+    }
+
+    /// Returns what a probe gives the ack monitor.
+    pub(crate) fn sample(&self, epoch: u64) -> Sample {
+        Sample {
+            epoch,
+            semi_sync: self.semi_sync(),
+            own_transactions: u64::from(self.next).saturating_sub(self.waiting.len() as u64),
         }
     }
 }

@@ -364,7 +364,13 @@ impl World {
             }
             let (from, acknowledges) = (channel.position, channel.acknowledges);
             let next: Vec<Tx> = self.server(source).log.iter().skip(from).take(20).copied().collect();
-            if let Some(position) = self.servers[i].receive(&next).filter(|_| acknowledges) {
+            let received = self.servers[i].receive(&next);
+
+            let renamed_at = self.server(source).renamed_at;
+            let channel = self.servers[i].channel.as_mut().unwrap();
+            channel.has_renamed_log = renamed_at.is_some_and(|at| channel.position >= at);
+
+            if let Some(position) = received.filter(|_| acknowledges) {
                 assert!(source < SITE, "db{} acknowledges to the other site", i + 1);
                 self.assert_in_sync_set(i, source);
                 for tx in self.servers[source].acknowledged(i, position) {

@@ -65,8 +65,10 @@ reasons! {
     SwitchoverRefused = ("switchover_refused", 10),
     /// This server holds the lease and is writable.
     Primary = ("primary", 11),
-    /// The primary runs without semi-sync. Automatic failover is off.
+    /// The primary runs without semi-sync, or has bypassed it. Automatic failover is off.
     Degraded = ("degraded", 12),
+    /// Commits may have returned without the acknowledgements that they needed. Automatic failover is off.
+    SemiSyncBypassed = ("semi_sync_bypassed", 77),
     /// A role change lost transactions that the old primary is known to have executed.
     TransactionsLost = ("transactions_lost", 13),
     /// `failover.durability` or `failover.sync_replicas` of a running cluster was changed.

@@ -147,6 +147,12 @@ pub enum MysqlAction {
         /// The ack count. 0 disables semi-sync.
         count: u32,
     },
+    /// Like `AwaitAcknowledgements`, but first reset the plugin and end the replicas' semi-sync connections, unless a
+    /// commit is waiting (`docs/internals/hazards.md#45-commits-that-do-not-wait`).
+    ResetSemiSync {
+        /// The ack count, above 0.
+        count: u32,
+    },
     /// Install the missing semi-sync plugins, without enabling them. mysqld then loads them at every start.
     LoadSemiSync {
         /// Briefly clear a replica's `super_read_only`, which forbids the installation. `read_only` stays on.
@@ -356,6 +362,7 @@ impl MysqlKind {
             Self::ReconcileNoOps => "inject empty transactions",
             Self::Acknowledge => "configure replica semi-sync",
             Self::AwaitAcknowledgements => "configure source semi-sync",
+            Self::ResetSemiSync => "reset source semi-sync",
             Self::LoadSemiSync => "install semi-sync plugins",
             Self::CommitMarker => "commit marker",
             Self::RemoveSource => "remove replication source",

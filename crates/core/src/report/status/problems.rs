@@ -22,6 +22,7 @@ pub(super) fn all_problems(snapshot: &ClusterSnapshot, members: &MemberGroups<'_
 
     let mut problems = Vec::new();
     problems.extend(worst_problem(snapshot));
+    problems.extend(bypass_of_lost_primary(snapshot));
     problems.extend(findings::damaged_records(snapshot));
     problems.extend(old_server(snapshot).and_then(|report| report.problem.clone()));
     problems.extend(paused(snapshot));
@@ -90,11 +91,33 @@ pub(crate) fn topology_problem(topology: &Topology) -> Option<Message> {
         return None;
     }
 
+    if let Some(bypass) = topology.durability.bypass {
+        let problem = format!("durability is degraded, and automatic failover is disabled: {bypass}");
+        return Some(Message::new(problem).with_hint(
+            "the agent resets semi-sync, and this ends when a replica acknowledges; if it lasts although the replicas \
+             are healthy, switch over with 'mysql-ha-agent promote'",
+        ));
+    }
+
     let problem = "durability is degraded: commits do not wait for replicas, and automatic failover is disabled";
     Some(Message::new(problem).with_hint(
         "semi-sync resumes once enough replicas have been healthy for degrade.check_period × degrade.allow_times \
          (20 s by default)",
     ))
+}
+
+/// Explains why an election needs the last primary, if semi-sync was bypassed there.
+fn bypass_of_lost_primary(snapshot: &ClusterSnapshot) -> Option<Message> {
+    let bypass = snapshot.topology.record()?.durability.bypass?;
+    let name = snapshot.last_writer()?;
+    if !lacks_primary(snapshot) {
+        return None;
+    }
+
+    let problem = format!("acknowledged writes may exist only on {name}: {bypass}");
+    Some(Message::new(problem).with_hint(format!(
+        "bring {name} back or, if it is permanently lost, see 'mysql-ha-agent promote --dry-run --allow-data-loss'"
+    )))
 }
 
 /// Returns whether the absence of all agents is reported as one problem, instead of one for each member.

@@ -71,6 +71,7 @@ pub(crate) fn step_without_vote(
         return Some(claim::after_handover(ctx, election, Reason::SwitchoverUndone, applied).by(Rule::ReclaimHandover));
     }
 
+    try_rule!(Rule::RecordLogOrder, local.log_order.record_before_vote(ctx));
     try_rule!(
         Rule::StartWithoutPrimary,
         restart::without_primary(ctx, &mut local.restart)

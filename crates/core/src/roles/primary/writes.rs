@@ -74,7 +74,7 @@ pub(super) fn enable(
 /// Returns the action that enables writes, with its deadline and the number of acknowledgements that commits need.
 fn enable_action(ctx: &Context<'_>, local: &LocalState, lease: &LocalLease, topology: &Topology) -> MysqlAction {
     let durability = &topology.durability;
-    let acknowledgements = if durability.is_enforced() {
+    let acknowledgements = if durability.requires_acks() {
         local.unmanaged.ack_count(durability.sync_replicas)
     } else {
         0

@@ -140,7 +140,7 @@ pub(super) fn persist_read_only(ctx: &Context<'_>) -> Option<MysqlAction> {
 /// would block commits once the primary waits for its acknowledgements.
 pub(super) fn change_account_before(server: Available<'_>, replica: &mut Replica, enable_acks: Outcome) -> Outcome {
     // Commits may be waiting already, and a login with the new account can take seconds to fail.
-    if server.topology.durability.is_enforced() {
+    if server.topology.durability.requires_acks() {
         return enable_acks;
     }
 

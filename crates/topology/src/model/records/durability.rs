@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Bypass;
 use crate::model::gtid::GtidSet;
 
 /// The durability the operator asked for (`failover.durability`).
@@ -54,9 +55,12 @@ pub struct Durability {
     /// The mode recorded by the holder of `master`. It overrides each candidate's own configuration.
     #[serde(deserialize_with = "recorded_mode")]
     pub mode: DurabilityMode,
-    /// `lossless` has degraded to asynchronous replication, so automatic failover is off.
+    /// Acknowledged writes of a `lossless` cluster may exist only on the primary, so automatic failover is off.
     #[serde(default)]
     pub degraded: bool,
+    /// Why the cluster is `degraded`, unless the primary has chosen asynchronous replication. Commits must still wait.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bypass: Option<Bypass>,
     /// The sync set. It always contains every server that can acknowledge a commit.
     #[serde(default)]
     pub sync: Vec<String>,
@@ -92,6 +96,7 @@ impl Durability {
         Durability {
             mode: durability_settings.durability,
             degraded: false,
+            bypass: None,
             sync: Vec::new(),
             sync_replicas: durability_settings.sync_replicas,
             retiring: Vec::new(),
@@ -102,10 +107,26 @@ impl Durability {
         }
     }
 
-    /// Returns true if commits wait for the sync set.
+    /// Returns true if commits wait for the sync set, and every acknowledged one has.
     #[must_use]
     pub fn is_enforced(&self) -> bool {
         self.mode == DurabilityMode::Lossless && !self.degraded
+    }
+
+    /// Returns true if the primary must make commits wait for the sync set.
+    #[must_use]
+    pub fn requires_acks(&self) -> bool {
+        self.mode == DurabilityMode::Lossless && (!self.degraded || self.bypass.is_some())
+    }
+
+    /// Returns these settings, changed to let the commits of a `lossless` primary return without acknowledgements.
+    #[must_use]
+    pub fn degraded_to_async(&self) -> Self {
+        Self {
+            degraded: true,
+            bypass: None,
+            ..self.clone()
+        }
     }
 
     /// Returns true if a sync set is kept.
@@ -119,6 +140,7 @@ impl Durability {
         if self.has_sync_set() {
             self.mode = DurabilityMode::Standby;
             self.degraded = false;
+            self.bypass = None;
         }
     }
 

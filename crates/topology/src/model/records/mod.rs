@@ -5,6 +5,7 @@
 //! higher `format` is rejected ([`Topology::FORMAT`]).
 
 mod agent;
+mod bypass;
 mod control;
 mod durability;
 mod eligibility;
@@ -19,6 +20,7 @@ mod vote;
 pub use self::agent::{
     AgentRecord, Intervals, Limits, Mode, PrePromoteRecord, RejoinProgress, RejoinRecord, Role, Rotation, Stage,
 };
+pub use self::bypass::Bypass;
 pub use self::control::{Maintenance, Pause, Progress, Restore, RestorePhase, SwitchoverRequest};
 pub use self::durability::{Durability, DurabilityMode, DurabilitySettings};
 pub use self::eligibility::{Ineligibility, IneligibleKind};
