@@ -11,6 +11,7 @@ mod balancers;
 mod binlogs;
 mod blocked_appliers;
 mod busy;
+mod bypass;
 mod calm;
 mod certificates;
 mod changes;
