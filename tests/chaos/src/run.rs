@@ -328,6 +328,7 @@ impl Run<'_> {
         self.nothing_lost(primary).await;
         self.paused_means_no_role_change().await;
         self.count_role_changes(faults).await;
+        self.no_false_bypass();
         self.figures.rounds += 1;
     }
 
@@ -599,6 +600,16 @@ impl Run<'_> {
                 self.tell(self.figures.to_string());
                 panic!("epoch {epoch} began automatically during a pause: {history}");
             }
+        }
+    }
+
+    /// No fault bypasses semi-sync, so any such report is a false alarm.
+    fn no_false_bypass(&self) {
+        for host in &self.cluster.hosts {
+            let log = std::fs::read(host.log(Kind::Agent)).expect("the agent has a log");
+            let log = String::from_utf8_lossy(&log);
+            let alarm = log.lines().find(|line| line.contains("semi_sync_bypassed"));
+            assert_eq!(alarm, None, "{} has raised a false alarm", host.name);
         }
     }
 
