@@ -117,7 +117,7 @@ pub fn commits_would_block(me: &str, snapshot: &ClusterSnapshot) -> Option<Messa
     let topology = snapshot.topology.record()?;
     let durability = &topology.durability;
     let others = count_other_acknowledgers(snapshot, topology, me);
-    if !durability.is_enforced() || durability.is_enough(others) {
+    if !durability.requires_acks() || durability.is_enough(others) {
         return None;
     }
 

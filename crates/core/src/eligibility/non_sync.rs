@@ -94,7 +94,7 @@ pub(crate) fn why_commits_would_block(ctx: &Context<'_>, topology: &Topology, to
     }
 
     let target = ctx.agent(to)?;
-    let waits_indefinitely = durability.is_enforced() && target.never_degrades;
+    let waits_indefinitely = durability.requires_acks() && target.never_degrades;
     if !waits_indefinitely {
         return None;
     }

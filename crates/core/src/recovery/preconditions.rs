@@ -198,10 +198,14 @@ pub(crate) fn must_stop_acknowledging(ctx: &Context<'_>) -> bool {
 
 /// Returns true if this server may be the only replica that has an acknowledged write.
 pub(crate) fn is_relied_on(ctx: &Context<'_>, topology: &Topology) -> bool {
+    // While degraded, replica votes cannot elect anyone, and the primary has everything.
+    topology.durability.is_enforced() && is_in_sync_set(ctx, topology)
+}
+
+fn is_in_sync_set(ctx: &Context<'_>, topology: &Topology) -> bool {
     let durability = &topology.durability;
     let listed = |names: &[String]| names.iter().any(|name| name == ctx.me());
-    // While degraded, replica votes cannot elect anyone, and the primary has everything.
-    durability.is_enforced() && (listed(&durability.sync) || listed(&durability.retiring))
+    listed(&durability.sync) || listed(&durability.retiring)
 }
 
 /// Returns why no kind of `rejoin` can start yet.
@@ -271,7 +275,7 @@ pub fn cluster_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<
     }
 
     let topology = &ctx.topology()?.record;
-    if !is_relied_on(ctx, topology) {
+    if !topology.durability.requires_acks() || !is_in_sync_set(ctx, topology) {
         return None;
     }
 

@@ -284,7 +284,7 @@ struct RowRepair {
 fn row_repair(topology: &Topology, name: &str, primary: &str) -> RowRepair {
     let durability = &topology.durability;
     let others = durability.sync.iter().filter(|other| *other != name).count();
-    let commits_need_it = topology.is_lossless() && !durability.degraded && !durability.is_enough(others);
+    let commits_need_it = durability.requires_acks() && !durability.is_enough(others);
     let clone = if commits_need_it {
         "'mysql-ha-agent maintenance on --allow-degraded', 'rejoin --clone' and 'maintenance off'"
     } else {
