@@ -19,6 +19,8 @@ use crate::model::time::Moment;
 pub(crate) struct LogOrder {
     /// The epoch that the other fields refer to.
     epoch: u64,
+    /// The last writer's `server_uuid`. It changes within an epoch, when the winner of the election enables writes.
+    writer_uuid: String,
     /// The name in the latest reading, and when that reading started.
     latest: Option<(String, Moment)>,
     /// What this server had received when it saw a name go back. `None` once the primary has proven a later commit.
@@ -29,19 +31,20 @@ impl LogOrder {
     /// Processes the latest reading and lease. Runs before every decision.
     pub(crate) fn observe(&mut self, ctx: &Context<'_>) {
         let Some(topology) = ctx.topology() else { return };
-        if topology.record.epoch != self.epoch {
-            *self = Self {
-                epoch: topology.record.epoch,
-                ..Self::default()
-            };
-        }
-
         let Some(writer) = ctx.last_writer().and_then(|name| topology.record.members.get(name)) else {
             return;
         };
-        self.compare_names(ctx, &writer.server_uuid);
 
-        // The watermark advances only with a heartbeat that has waited, or after the primary has seen the bypass.
+        if topology.record.epoch != self.epoch || writer.server_uuid != self.writer_uuid {
+            *self = Self {
+                epoch: topology.record.epoch,
+                writer_uuid: writer.server_uuid.clone(),
+                ..Self::default()
+            };
+        }
+        self.compare_names(ctx);
+
+        // A heartbeat that should have waited, and did not, leaves the watermark where it is.
         if let Some(received) = &self.received_at_inversion
             && let Some(lease) = ctx.lease_node()
             && !received.contains(&lease.record.watermark.of_server(&writer.server_uuid))
@@ -50,8 +53,8 @@ impl LogOrder {
         }
     }
 
-    /// Compares the name in a new reading with the previous one, if the channel's source is `writer_uuid`.
-    fn compare_names(&mut self, ctx: &Context<'_>, writer_uuid: &str) {
+    /// Compares the name in a new reading with the previous one, if the channel's source is the last writer.
+    fn compare_names(&mut self, ctx: &Context<'_>) {
         let Some((facts, read_at)) = &ctx.view.server.facts else {
             return;
         };
@@ -59,7 +62,7 @@ impl LogOrder {
 
         // The name is empty from a change of source until the IO thread has connected.
         let is_new_reading = self.latest.as_ref().is_none_or(|(_, at)| at < read_at);
-        if !is_new_reading || channel.source_uuid != writer_uuid || channel.read_log.is_empty() {
+        if !is_new_reading || channel.source_uuid != self.writer_uuid || channel.read_log.is_empty() {
             return;
         }
 
@@ -80,7 +83,7 @@ impl LogOrder {
             return None;
         }
 
-        let text = format!("{}; only {primary} is known to have them", Bypass::LogOrder);
+        let text = format!("{}; only {primary} is known to have all of them", Bypass::LogOrder);
         let ops = bypass::record(ctx, topology, primary, Bypass::LogOrder);
         let outcome = Outcome::wait(Role::Replica, Reason::SemiSyncBypassed, text);
         Some(outcome.write(Purpose::Members, ops).urgent())
