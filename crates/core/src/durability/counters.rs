@@ -35,6 +35,8 @@ pub(crate) struct AckState<'a> {
     pub(crate) acknowledged: Option<Moment>,
     /// The send time of the heartbeat that is still waiting, if any.
     pub(crate) missing: Option<Moment>,
+    /// Commits have returned since the last acknowledgement only because somebody released them.
+    pub(crate) were_released: bool,
     /// The primary's executed set.
     pub(crate) executed: &'a GtidSet,
     /// The maximum age of the received set in a healthy replica's report.
@@ -62,12 +64,12 @@ impl Counters {
     ) {
         // An acknowledgement resets the failures immediately, even if its heartbeat was sent in an earlier period. So
         // does a client's commit, because the heartbeat may be failing.
-        let was_acknowledged = acks.acknowledged > self.last_counted;
+        let was_acknowledged = acks.acknowledged > self.last_counted && !acks.were_released;
         let has_committed = self
             .executed
             .back()
             .is_some_and(|(_, earlier)| acks.executed.count() > earlier.count());
-        let commits_succeed = was_acknowledged || (has_committed && acks.missing.is_none());
+        let commits_succeed = was_acknowledged || (has_committed && acks.missing.is_none() && !acks.were_released);
         if !degraded && commits_succeed {
             self.failures = 0;
         }
@@ -150,6 +152,7 @@ mod tests {
                     report_age: REPORT_AGE,
                     acknowledged: (*ok && !degraded).then(|| at(now)),
                     missing: (!*ok && !degraded).then(|| at(start)),
+                    were_released: false,
                     executed: &GtidSet::new(),
                 };
                 counters.observe(POLICY, degraded, acks, |_| *ok, at(now));
@@ -194,6 +197,7 @@ mod tests {
                 let acks = AckState {
                     acknowledged: None,
                     missing: None,
+                    were_released: false,
                     executed: &upto(now),
                     report_age: REPORT_AGE,
                 };
@@ -229,6 +233,7 @@ mod tests {
             let acks = AckState {
                 acknowledged: last.map(at),
                 missing,
+                were_released: false,
                 executed: &GtidSet::new(),
                 report_age: REPORT_AGE,
             };

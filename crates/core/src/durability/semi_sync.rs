@@ -50,6 +50,7 @@ pub(crate) fn count_acks(ctx: &Context<'_>, state: &mut SyncState, carried_over:
     let acks = AckState {
         acknowledged: heartbeat.map(|heartbeat| heartbeat.sent),
         missing: server.unacknowledged,
+        were_released: durability.requires_acks() && ctx.detected_bypass().is_some(),
         executed: &facts.executed,
         report_age: timing::report_age(&ctx.view.snapshot),
     };
@@ -343,6 +344,13 @@ pub(crate) fn describe(ctx: &Context<'_>) -> Option<Message> {
         return None;
     }
 
+    if let Some(filter) = &ctx.facts()?.heartbeat_not_logged {
+        return Some(
+            filter
+                .clone()
+                .context("degraded: no replica can acknowledge a heartbeat"),
+        );
+    }
     if let Some(bypass) = durability.bypass {
         let description = Message::new(format!("degraded: {bypass}"));
         return Some(match ctx.attempts(MysqlKind::ResetSemiSync).failure() {
