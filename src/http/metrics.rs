@@ -273,7 +273,7 @@ fn add_topology_gauges(scrape: &Scrape, ctx: &Context<'_>) {
     scrape.gauge("degraded", help, Some(topology.durability.degraded));
 
     let current = ctx.bypass();
-    let help = "Whether commits have returned without their acknowledgements, and no replica is known to have them.";
+    let help = "Whether the cluster is degraded because commits returned without their acknowledgements.";
     let bypassed = scrape.gauge_vec("semi_sync_bypassed", help, &["reason"]);
     for bypass in Bypass::ALL {
         let is_current = current == Some(bypass);

@@ -156,6 +156,9 @@ impl StoppedBinlog {
         let length = self.seek_to_start(&binlog)?;
         let head = head::read(&binlog, length).map_err(|error| self.unreadable(&error))?;
 
+        let files = &self.seen.files;
+        let logs = datadir::binary_logs(files.index.as_ref(), files.datadir.as_ref()).map_err(datadir_refusal)?;
+
         let file = self.file.display().to_string();
         let uuid = datadir::server_uuid(Path::new(&self.seen.files.datadir));
         let wrote = check_local_state(&StoppedServer {
@@ -166,6 +169,7 @@ impl StoppedBinlog {
             file: &file,
             id: datadir::file_id(&self.file).ok(),
             in_use: head.in_use,
+            is_out_of_order: datadir::last_inversion(&logs).is_some(),
             started_on: last_start(state_dir, &file).as_ref(),
             // This only selects the reason for not rewinding. An unreadable file gives the stricter one.
             copied: matches!(store::clone_state(state_dir).try_read(), Ok(Some(_))),

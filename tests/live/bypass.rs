@@ -16,7 +16,11 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 /// Starts a cluster with default settings, and a client that writes to every server that lets it.
 async fn start(sandbox: &Sandbox) -> TestBed {
-    let cluster = Cluster::start(sandbox, lossless().standalone().default_timing()).await;
+    start_with(sandbox, lossless().standalone().default_timing()).await
+}
+
+async fn start_with(sandbox: &Sandbox, options: ClusterOptions) -> TestBed {
+    let cluster = Cluster::start(sandbox, options).await;
     let client = WriterOptions {
         follow: Follow::All,
         rate: Some(100),
@@ -31,6 +35,10 @@ async fn delete_binary_logs(host: &Host) {
     host.execute(&["FLUSH BINARY LOGS"; 3]).await;
     // The replicas must have reached the last file.
     sleep(SECOND).await;
+    remove_log_files(host);
+}
+
+fn remove_log_files(host: &Host) {
     host.run(&["sh", "-c", &format!("rm {}/binlog.0*", host.data_directory().display())]);
 }
 
@@ -176,9 +184,12 @@ fn bypass_is_reported_and_repaired_without_a_failed_write() {
         let before = epoch(cluster).await;
 
         delete_binary_logs(db1).await;
+        // A probe that coincides with the rotation would report `no_wait` instead.
+        next_heartbeat(db1).await;
+        sleep(SECOND / 20).await;
         rotate(db1).await;
-        has_metric(db1, "mysql_ha_semi_sync_bypasses_total{reason=\"no_wait\"} 1").await;
-        has_metric(db1, "mysql_ha_semi_sync_bypassed{reason=\"no_wait\"} 0").await;
+        has_metric(db1, "mysql_ha_semi_sync_bypasses_total{reason=\"log_order\"} 1").await;
+        has_metric(db1, "mysql_ha_semi_sync_bypassed{reason=\"log_order\"} 0").await;
         forecast_is(cluster, "ready", "no acknowledged writes would be lost").await;
 
         let incidents = cluster.tree.children("incidents").await.unwrap();
@@ -211,7 +222,7 @@ fn replicas_that_saw_the_log_name_go_back_wait_for_the_last_primary() {
         status_reports(
             cluster,
             "db2",
-            &["may exist only on db1", "sorts before", "bring db1 back"],
+            &["may exist only on db1", "does not sort after", "bring db1 back"],
         )
         .await;
         two_leases_pass().await;
@@ -229,8 +240,31 @@ fn replicas_that_saw_the_log_name_go_back_wait_for_the_last_primary() {
     });
 }
 
-/// The window of `docs/internals/hazards.md#46-unreported-bypass`, at its longest: the partition comes first, and the
-/// rotation follows just after a heartbeat.
+/// The new log has the same name as the deleted one, so the replicas stay on that file and see nothing.
+#[test]
+#[ignore = "needs root"]
+fn host_dies_between_the_rotation_and_the_next_heartbeat() {
+    run("bypass_same_name", async |sandbox| {
+        sandbox.require_namespaces();
+        // The long interval keeps the next heartbeat well away from the crash.
+        let options = lossless().standalone().set("db1", "heartbeat.interval", "2s");
+        let bed = start_with(&sandbox, options).await;
+        let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
+        remove_log_files(db1);
+
+        next_heartbeat(db1).await;
+        rotate(db1).await;
+        sleep(SECOND).await;
+        db1.kill_all();
+        two_leases_pass().await;
+
+        cluster.start_host("db1", true).await;
+        bed.end().await;
+    });
+}
+
+/// The window of `docs/internals/hazards.md#46-unreported-bypass`: the partition comes first, and the rotation follows
+/// before any commit.
 #[test]
 #[ignore = "needs root"]
 fn isolated_primary_makes_its_commits_wait_again() {
@@ -242,10 +276,13 @@ fn isolated_primary_makes_its_commits_wait_again() {
 
         let paused = bed.writer.pause_between_writes().await;
         cluster.cut_zookeeper("db1");
+        // A waiting heartbeat would block the rotation.
         next_heartbeat(db1).await;
+        db1.pause(Kind::Agent);
         cut_off_replicas(cluster);
         rotate(db1).await;
         let rotated_at = Instant::now();
+        db1.resume(Kind::Agent);
         drop(paused);
 
         let waiting = "SELECT VARIABLE_VALUE FROM performance_schema.global_status \
@@ -255,7 +292,7 @@ fn isolated_primary_makes_its_commits_wait_again() {
             if sessions == "0" { Err(sessions) } else { Ok(()) }
         })
         .await;
-        println!("commits wait again after {:?}", rotated_at.elapsed());
+        println!("commits wait again {:?} after the rotation", rotated_at.elapsed());
         let acknowledged = bed.writer.so_far().acknowledged_by("db1");
 
         bed.failed_over_from("db1").await;

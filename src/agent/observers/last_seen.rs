@@ -33,10 +33,10 @@ pub(crate) async fn record_last_seen(ctx: TaskContext) {
     let mut cache = IncarnationCache::default();
 
     while changes.changed().await.is_ok() {
-        let (answers, bypassed, facts) = {
+        let (answers, ack_evidence, facts) = {
             let server = changes.borrow_and_update();
             let facts = server.facts.as_ref().map(|(facts, _)| facts.clone());
-            (is_responsive(&server), server.ack_evidence.bypass.is_some(), facts)
+            (is_responsive(&server), server.ack_evidence, facts)
         };
         let Some(mysqld) = ctx.mysqld.borrow().clone() else {
             continue;
@@ -56,10 +56,11 @@ pub(crate) async fn record_last_seen(ctx: TaskContext) {
             continue;
         };
         info.answers = answers;
-        info.bypassed = bypassed;
         info.ending = !answers && listener_closed(&ctx.config.mysql.endpoint()).await && !mysqld.has_exited();
 
         let topology = ctx.snapshot.borrow().topology.record().cloned();
+        let ack_count = topology.as_ref().map_or(1, |topology| topology.durability.ack_count());
+        info.bypassed = ack_evidence.shortfall(ack_count).is_some();
         let is_primary = ctx.shared.role() == Role::Primary;
         let stored = file.get();
         let record = last_seen(

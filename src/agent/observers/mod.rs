@@ -6,6 +6,7 @@ pub mod diverged;
 mod errant_binlogs;
 pub(crate) mod last_seen;
 pub(crate) mod lifecycle;
+mod log_index;
 pub(crate) mod no_ops;
 pub(crate) mod rehearsal;
 pub(crate) mod remote;

@@ -7,11 +7,13 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{info, warn};
 
+use super::log_index;
 use crate::agent::context::TaskContext;
 use crate::agent::shared::now;
 use crate::local_server::mysqld::RESTART_TIME;
 use crate::local_server::target::tcp;
 use crate::mysql::probe::{Beat, ProbeResult, Prober};
+use crate::os::mysqld::datadir::Inversion;
 use crate::os::mysqld::process::{Mysqld, is_dying};
 use crate::os::mysqld::shutdown::{self, Shutdown};
 use mysql_ha_core::health::detector::{self, FailureDetector, Next, Outcome};
@@ -75,6 +77,7 @@ impl Watcher {
     /// Probes the server until the program ends. Between probes, reacts to changes of the mysqld process and the role.
     pub(crate) async fn run(mut self) {
         let mut decisions = self.ctx.shared.decision.clone();
+        let mut inversions = log_index::inversions(self.ctx.shared.server.clone());
         let mut wrote_heartbeats = false;
 
         loop {
@@ -90,6 +93,11 @@ impl Watcher {
                 let grace_left = self.detector.wake_at().map(|at| at.until(now()));
                 tokio::select! {
                     () = sleep_until(due) => break,
+                    // The next heartbeats show whether commits still wait.
+                    Some(inversion) = inversions.recv() => {
+                        self.observe_inversion(&inversion);
+                        break;
+                    }
                     // Detect an exit without waiting for the next probe.
                     lingering = exit, if !self.known_exited() => self.observe_exit(lingering),
                     // `exit_grace` has passed.
@@ -297,6 +305,18 @@ impl Watcher {
             Ok(Ok(phase)) => phase,
             _ => None,
         }
+    }
+
+    /// Suspects the commits of a primary whose newest binary log does not sort after the previous one.
+    fn observe_inversion(&mut self, Inversion { previous, newest }: &Inversion) {
+        let Some(epoch) = self.ctx.shared.heartbeat_epoch() else {
+            return;
+        };
+
+        self.prober.log_name_went_back(epoch);
+        self.publish();
+        let (previous, newest) = (previous.display(), newest.display());
+        warn!(event = "log_order", "the binary log {newest} follows {previous}");
     }
 
     /// Records that mysqld can run no more code, and logs the beginning of a core dump.

@@ -4,29 +4,48 @@ use tracing::{info, warn};
 
 use crate::http::metrics::Metrics;
 use mysql_ha_core::context::Context;
+use mysql_ha_core::model::ack_evidence::Finding;
 
-/// Tracks whether the current bypass has been reported.
+/// Tracks which bypasses have been reported.
 #[derive(Debug, Default)]
 pub struct Bypasses {
-    is_reported: bool,
+    /// The last finding of the local probes, and its epoch.
+    finding: Option<(u64, Finding)>,
+    /// Whether semi-sync was bypassed at the last step.
+    was_bypassed: bool,
 }
 
 impl Bypasses {
     /// Reports the beginning or the end of a bypass.
     pub fn observe(&mut self, ctx: &Context<'_>, metrics: &Metrics) {
         let Some(topology) = ctx.topology() else { return };
+        let durability = &topology.record.durability;
 
-        let current = ctx.bypass();
-        match current {
-            Some(bypass) if !self.is_reported => {
-                metrics.bypasses.with_label_values(&[bypass.code()]).inc();
-                warn!(event = "semi_sync_bypassed", reason = bypass.code(), "{bypass}");
-            }
-            None if self.is_reported && topology.record.durability.is_enforced() => {
-                info!(event = "semi_sync_restored", "commits wait for the replicas again");
-            }
-            _ => {}
+        // A finding counts even if a heartbeat has covered it before this step.
+        let evidence = &ctx.view.server.ack_evidence;
+        let finding = evidence.last_finding.map(|finding| (evidence.epoch, finding));
+        let mut begun = None;
+        if finding != self.finding && durability.requires_acks() {
+            begun = finding.map(|(_, finding)| finding.bypass);
         }
-        self.is_reported = current.is_some();
+        self.finding = finding;
+
+        // The primary has reported its findings before `topology` shows them.
+        let current = ctx.bypass();
+        let is_known = self.was_bypassed || (ctx.last_writer() == Some(ctx.me()) && durability.bypass.is_some());
+        if begun.is_none() && !is_known {
+            begun = current;
+        }
+
+        if let Some(bypass) = begun {
+            metrics.bypasses.with_label_values(&[bypass.code()]).inc();
+            warn!(event = "semi_sync_bypassed", reason = bypass.code(), "{bypass}");
+        }
+
+        let has_ended = current.is_none() && (self.was_bypassed || begun.is_some());
+        if has_ended && durability.is_enforced() {
+            info!(event = "semi_sync_restored", "commits wait for the replicas again");
+        }
+        self.was_bypassed = current.is_some();
     }
 }

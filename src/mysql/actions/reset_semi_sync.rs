@@ -20,6 +20,11 @@ const HEAD_START: Duration = Duration::from_millis(10);
 
 /// Executes `MysqlAction::ResetSemiSync`.
 pub(super) async fn reset(control: &mut Control, count: u32) -> Result<ActionResult, ControlError> {
+    tracing::warn!(
+        event = "semi_sync_reset",
+        "resetting semi-sync, so that commits wait again"
+    );
+
     let mut disabled = Ok(());
     if semisync::is_enabled(&mut control.conn, SemiSync::source).await? == Some(true) {
         disabled = disable_and_disconnect(control).await;

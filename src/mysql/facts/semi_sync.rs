@@ -87,7 +87,8 @@ fn parse_counters(row: &Row, generation: Generation) -> AckCounters {
     AckCounters {
         commits: counter("yes_tx"),
         waits: counter("tx_waits") + counter("net_waits"),
-        fallbacks: counter("no_times") + counter("no_tx"),
+        switch_offs: counter("no_times"),
+        async_commits: counter("no_tx"),
     }
 }
 

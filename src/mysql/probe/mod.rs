@@ -271,6 +271,11 @@ impl Prober {
         self.acks.evidence()
     }
 
+    /// See [`AckMonitor::log_name_went_back`].
+    pub fn log_name_went_back(&mut self, epoch: u64) {
+        self.acks.log_name_went_back(epoch);
+    }
+
     /// Probes once, waiting up to `limit` for each step. Writes the heartbeat if `beat` is given.
     pub async fn probe(&mut self, beat: Option<&Beat>, incarnation: &str, limit: Duration) -> ProbeResult {
         if self.incarnation != incarnation {

@@ -21,14 +21,19 @@ const DELAY: Duration = Duration::from_millis(100);
 /// Returns a channel that signals whenever a file in `directory` may have been written, renamed or removed. It never
 /// closes. Must run within tokio.
 pub(crate) fn changes(directory: PathBuf) -> watch::Receiver<()> {
+    changes_after(directory, DELAY)
+}
+
+/// Like [`changes`], with `delay` from a change to its notification.
+pub(crate) fn changes_after(directory: PathBuf, delay: Duration) -> watch::Receiver<()> {
     let (sender, receiver) = watch::channel(());
-    tokio::spawn(notify_changes(directory, sender));
+    tokio::spawn(notify_changes(directory, delay, sender));
     receiver
 }
 
 /// Signals `sender` after each change, and after [`RECHECK_INTERVAL`] without one. Polls if `directory` cannot be
 /// watched.
-async fn notify_changes(directory: PathBuf, sender: watch::Sender<()>) {
+async fn notify_changes(directory: PathBuf, delay: Duration, sender: watch::Sender<()>) {
     let events = open_inotify().ok();
 
     loop {
@@ -41,8 +46,10 @@ async fn notify_changes(directory: PathBuf, sender: watch::Sender<()>) {
 
         if is_watched && let Some(events) = &events {
             let _ = timeout(RECHECK_INTERVAL, next_events(events)).await;
+            sleep(delay).await;
+        } else {
+            sleep(DELAY).await;
         }
-        sleep(DELAY).await;
     }
 }
 

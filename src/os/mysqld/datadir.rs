@@ -264,6 +264,28 @@ pub fn binary_logs(index: &Path, datadir: &Path) -> Result<Vec<PathBuf>, Datadir
     Ok(paths)
 }
 
+/// Two successive binary logs whose names are not in ascending order as text, which is how semi-sync compares them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Inversion {
+    /// The earlier log.
+    pub previous: PathBuf,
+    /// The log that was begun after it.
+    pub newest: PathBuf,
+}
+
+/// Returns the last two entries of an index, if they are an inversion.
+pub fn last_inversion(logs: &[PathBuf]) -> Option<Inversion> {
+    let [previous, newest] = logs.last_chunk()?;
+    if newest.file_name() > previous.file_name() {
+        return None;
+    }
+
+    Some(Inversion {
+        previous: previous.clone(),
+        newest: newest.clone(),
+    })
+}
+
 /// Returns whether the file name ends in a sequence number and is safe to pass on. These names become arguments of
 /// `mysqlbinlog`, files in `state_dir`, and commands that operators paste.
 fn has_binary_log_name(path: &Path) -> bool {
@@ -403,6 +425,19 @@ const CHUNK: usize = 1 << 16;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_log_name_that_repeats_or_sorts_lower_as_text_is_an_inversion() {
+        let is_inverted = |numbers: &[&str]| {
+            let logs: Vec<PathBuf> = numbers.iter().map(|it| format!("/data/binlog.{it}").into()).collect();
+            last_inversion(&logs).is_some()
+        };
+        assert!(is_inverted(&["000004", "000001"]));
+        assert!(is_inverted(&["000001", "000001"]));
+        assert!(is_inverted(&["999999", "1000000"]));
+        assert!(!is_inverted(&["000004", "000001", "000002"]));
+        assert!(!is_inverted(&["000001"]));
+    }
 
     #[test]
     fn newest_binlog_is_the_last_index_entry() {

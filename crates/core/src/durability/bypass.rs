@@ -31,7 +31,7 @@ pub(crate) fn respond(ctx: &Context<'_>, unmanaged: &Tracker, is_disabling_write
     }
 
     let role = if ctx.may_write() { Role::Primary } else { Role::Replica };
-    let text = format!("{bypass}; there is no failover until a replica has acknowledged them");
+    let text = format!("{bypass}; there is no failover until the replicas acknowledge a later commit");
     let outcome = Outcome::wait(role, Reason::SemiSyncBypassed, text)
         .maybe_mysql(repair)
         .urgent();

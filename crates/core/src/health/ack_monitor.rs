@@ -4,7 +4,7 @@
 //! Neither an OK nor the settings prove that. So the monitor reads what the plugin did: before a replica can
 //! acknowledge a commit, a dump thread has to ask for that, and usually the commit has to wait. MySQL counts both.
 
-use crate::model::ack_evidence::AckEvidence;
+use crate::model::ack_evidence::{AckEvidence, Finding};
 use crate::model::facts::{AckCounters, SemiSync};
 use crate::model::records::Bypass;
 
@@ -75,10 +75,17 @@ impl AckMonitor {
         let previous = self.previous.replace(sample).unwrap_or(sample);
         let counted = counters(&sample).since(counters(&previous));
 
+        let has_fallen_back = counted.switch_offs > 0 || counted.async_commits > 0;
         let source = match sample.semi_sync.source {
-            Some(source) if source.on && counted.fallbacks == 0 => source,
+            Some(source) if source.on && !has_fallen_back => source,
             _ => {
-                self.evidence.bypass.get_or_insert(Bypass::SwitchedOff);
+                // After any other finding, this is the agent's own reset.
+                let was_on = previous.semi_sync.source.is_some_and(|source| source.on);
+                let is_repeated = was_on && self.evidence.bypass == Some(Bypass::SwitchedOff);
+                if self.evidence.bypass.is_none() || is_repeated {
+                    self.find(Bypass::SwitchedOff);
+                }
+
                 self.in_flight.enforced = None;
                 self.restart_counting();
                 return;
@@ -100,6 +107,13 @@ impl AckMonitor {
         let own_transactions = sample.own_transactions.saturating_sub(previous.own_transactions);
         self.unawaited_commits += counted.commits.min(own_transactions);
         self.judge();
+    }
+
+    /// Notes that the primary of `epoch` has begun a binary log whose name does not sort after the previous one.
+    pub fn log_name_went_back(&mut self, epoch: u64) {
+        if epoch == self.evidence.epoch && self.evidence.bypass.is_none() {
+            self.find(Bypass::LogOrder);
+        }
     }
 
     /// Notes that a heartbeat is being sent, after the last sample.
@@ -133,9 +147,16 @@ impl AckMonitor {
         self.evidence = AckEvidence {
             epoch: after.epoch,
             lowest_count: Some(count),
+            last_finding: self.evidence.last_finding,
             ..AckEvidence::default()
         };
         Confirmation::Acknowledged(count)
+    }
+
+    fn find(&mut self, bypass: Bypass) {
+        let number = self.evidence.last_finding.map_or(1, |last| last.number.wrapping_add(1));
+        self.evidence.last_finding = Some(Finding { number, bypass });
+        self.evidence.bypass = Some(bypass);
     }
 
     /// Forgets the commits that did not wait, because the plugin has left the state that they showed.
@@ -152,7 +173,9 @@ impl AckMonitor {
             return;
         }
 
-        self.evidence.bypass = Some(Bypass::NoWait);
+        if self.evidence.bypass.is_none() {
+            self.find(Bypass::NoWait);
+        }
         self.evidence.skips_waits = true;
         self.evidence.episodes = self.evidence.episodes.saturating_add(1);
     }

@@ -16,11 +16,22 @@ pub struct AckEvidence {
     pub skips_waits: bool,
     /// How often `skips_waits` has begun. More than once means that resetting semi-sync did not help.
     pub episodes: u32,
+    /// The last bypass that was found in this epoch. It is kept for the log, even after a heartbeat has covered it.
+    pub last_finding: Option<Finding>,
+}
+
+/// One occasion on which semi-sync was found bypassed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Finding {
+    /// Counts the findings of an epoch.
+    pub number: u32,
+    /// The evidence.
+    pub bypass: Bypass,
 }
 
 impl AckEvidence {
     /// Returns why a commit may have returned with fewer than `ack_count` acknowledgements, if one may have.
-    pub(crate) fn shortfall(&self, ack_count: u32) -> Option<Bypass> {
+    pub fn shortfall(&self, ack_count: u32) -> Option<Bypass> {
         if self.bypass.is_some() {
             return self.bypass;
         }

@@ -311,17 +311,29 @@ pub struct AckCounters {
     pub commits: u64,
     /// `tx_waits` plus `net_waits`: how often a commit has waited, or a dump thread has asked for an acknowledgement.
     pub waits: u64,
-    /// `no_times` plus `no_tx`: how often it was switched off, or has let a commit pass as asynchronous.
-    pub fallbacks: u64,
+    /// `no_times`: how often it was disabled, or fell back to asynchronous replication.
+    pub switch_offs: u64,
+    /// `no_tx`: the groups of commits that it let pass as asynchronous.
+    pub async_commits: u64,
 }
 
 impl AckCounters {
-    /// Returns the increase of each counter. That is 0 for one that was reset, as by `FLUSH STATUS`.
+    /// Returns the increase of each counter. One that has gone down was reset, and has counted its whole value since.
     pub(crate) fn since(self, earlier: Self) -> Self {
+        let increase = |now: u64, earlier: u64| now.checked_sub(earlier).unwrap_or(now);
+
+        // `FLUSH STATUS` resets all but `waits`. `commits` shows that even if the others are as high again as before.
+        let mut earlier = earlier;
+        if self.commits < earlier.commits {
+            earlier.switch_offs = 0;
+            earlier.async_commits = 0;
+        }
+
         Self {
-            commits: self.commits.saturating_sub(earlier.commits),
-            waits: self.waits.saturating_sub(earlier.waits),
-            fallbacks: self.fallbacks.saturating_sub(earlier.fallbacks),
+            commits: increase(self.commits, earlier.commits),
+            waits: increase(self.waits, earlier.waits),
+            switch_offs: increase(self.switch_offs, earlier.switch_offs),
+            async_commits: increase(self.async_commits, earlier.async_commits),
         }
     }
 }

@@ -230,6 +230,8 @@ pub struct StoppedServer<'a> {
     pub id: Option<FileId>,
     /// The file was not closed cleanly (`LOG_EVENT_BINLOG_IN_USE_F`).
     pub in_use: bool,
+    /// Its name does not sort after that of the previous binary log.
+    pub is_out_of_order: bool,
     /// The newest binlog file when `prestart` last let mysqld start.
     pub started_on: Option<&'a StartedOn>,
     /// A state file shows that a clone was started on this server.
@@ -271,6 +273,7 @@ pub fn check_local_state(server: &StoppedServer<'_>) -> Result<WriteConditions, 
     };
 
     check_not_restarted(server)?;
+    check_log_order(server)?;
     check_durability(server.seen, wrote)?;
     Ok(wrote)
 }
@@ -342,6 +345,21 @@ fn check_not_restarted(server: &StoppedServer<'_>) -> Result<(), NoRewind> {
         return Err(NoRewind::refused(RewindRule::Restarted, text));
     }
     Ok(())
+}
+
+/// Checks that the newest binlog's name cannot have kept its commits from waiting. mysqld may have died before the
+/// agent noticed that (`docs/internals/hazards.md#46-unreported-bypass`).
+fn check_log_order(server: &StoppedServer<'_>) -> Result<(), NoRewind> {
+    if !server.is_out_of_order {
+        return Ok(());
+    }
+
+    let text = format!(
+        "the name of {} does not sort after the previous binlog's, so its commits may have returned without a \
+         semi-sync acknowledgement",
+        server.file
+    );
+    Err(NoRewind::refused(RewindRule::NotLossless, text))
 }
 
 /// Checks that each commit was synced to disk and waited for a replica, and that only managed replicas were connected.

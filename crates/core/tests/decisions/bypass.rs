@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use fixtures::world::{NOW, World, gtids, names, primary, replica, vacant, write};
+use fixtures::world::{NOW, World, gtids, names, primary, replica, uuid, vacant, write};
+use mysql_ha_core::admin::membership::commits_would_block;
 use mysql_ha_core::decision::Decision;
 use mysql_ha_core::health::ack_monitor::{AckMonitor, Confirmation, Sample};
 use mysql_ha_core::model::ack_evidence::AckEvidence;
@@ -132,7 +133,7 @@ fn evidence_lasts_until_a_later_heartbeat_is_acknowledged() {
     probed.read();
 
     // The reset.
-    probed.source.counters.fallbacks += 1;
+    probed.source.counters.switch_offs += 1;
     let evidence = probed.read();
     assert_eq!((evidence.bypass, evidence.skips_waits), (Some(Bypass::NoWait), false));
 
@@ -147,13 +148,45 @@ fn semi_sync_that_was_off_only_between_two_readings_is_noticed() {
     let mut probed = Probed::new();
     let released = probed.heartbeat(|probed| {
         probed.wait();
-        probed.source.counters.fallbacks += 1;
+        probed.source.counters.switch_offs += 1;
     });
     assert_eq!(released, Confirmation::NotEnforced);
     assert_eq!(probed.read().bypass, Some(Bypass::SwitchedOff));
 
     probed.epoch += 1;
     assert_eq!(probed.read().bypass, None, "a new epoch has a new floor");
+}
+
+#[test]
+fn flush_status_does_not_hide_a_later_switch_off() {
+    for earlier in [1, 5] {
+        let mut probed = Probed::new();
+        probed.source.counters.switch_offs = earlier;
+        probed.heartbeat(Probed::wait);
+        assert_eq!(probed.read().bypass, None);
+
+        probed.source.counters.commits = 0;
+        probed.source.counters.switch_offs = 1;
+        assert_eq!(probed.read().bypass, Some(Bypass::SwitchedOff), "{earlier}");
+    }
+}
+
+#[test]
+fn every_switch_off_is_a_finding_except_the_reset() {
+    let findings = |probed: &mut Probed| probed.read().last_finding.map(|it| (it.number, it.bypass));
+    let mut probed = Probed::new();
+    for number in 1..=2 {
+        probed.source.counters.switch_offs += 1;
+        assert_eq!(findings(&mut probed), Some((number, Bypass::SwitchedOff)));
+    }
+    probed.heartbeat(Probed::wait);
+    assert_eq!(findings(&mut probed), Some((2, Bypass::SwitchedOff)));
+
+    probed.monitor.log_name_went_back(probed.epoch);
+    (0..8).for_each(|_| probed.skip());
+    assert!(probed.read().skips_waits);
+    probed.source.counters.switch_offs += 1;
+    assert_eq!(findings(&mut probed), Some((3, Bypass::LogOrder)));
 }
 
 #[test]
@@ -178,6 +211,7 @@ pub(crate) fn skipping() -> World {
             bypass: Some(Bypass::NoWait),
             skips_waits: true,
             episodes: 1,
+            last_finding: None,
         };
     })
 }
@@ -278,4 +312,27 @@ fn log_names_that_are_in_order_or_covered_block_no_election() {
     for mut world in worlds {
         assert_ne!(world.step().rule, Rule::RecordLogOrder);
     }
+}
+
+/// The winner of an election becomes the last writer only after its claim, in the same epoch.
+#[test]
+fn log_names_of_two_primaries_are_not_compared() {
+    let mut world = after_reading(&["binlog.000005"], |w| {
+        w.lease().name = "db3".into();
+        w.topology().last_writer = Some("db3".into());
+        w.channel().source_uuid = uuid("db3");
+        w.channel().read_log = "binlog.000001".into();
+        w.view.server.facts.as_mut().unwrap().1 = NOW;
+    });
+    assert_ne!(world.step().rule, Rule::RecordLogOrder);
+}
+
+#[test]
+fn last_replica_may_not_leave_while_commits_wait_after_a_bypass() {
+    let mut world = primary().with(|w| w.topology().durability.sync = vec!["db2".into()]);
+    world.topology().durability.degraded = true;
+    assert_eq!(commits_would_block("db2", &world.view.snapshot), None);
+
+    world.topology().durability.bypass = Some(Bypass::NoWait);
+    assert!(commits_would_block("db2", &world.view.snapshot).is_some());
 }

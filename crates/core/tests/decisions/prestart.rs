@@ -56,6 +56,7 @@ fn stopped_server(last_seen: &LastSeen) -> StoppedServer<'_> {
         file: "binlog.000007",
         id: Some(LOG),
         in_use: true,
+        is_out_of_order: false,
         started_on: None,
         copied: false,
     }
@@ -76,7 +77,10 @@ fn local_conditions_rule_out_a_rewind() {
     type Change = (RewindRule, NoRewindKind, fn(&mut LastSeen), fn(&mut StoppedServer<'_>));
     let none = |_: &mut LastSeen| {};
     let same = |_: &mut StoppedServer<'_>| {};
-    let cases: [Change; 14] = [
+    let cases: [Change; 15] = [
+        (RewindRule::NotLossless, NoRewindKind::Refused, none, |server| {
+            server.is_out_of_order = true
+        }),
         (
             RewindRule::OtherServer,
             NoRewindKind::Refused,

@@ -144,3 +144,24 @@ fn commits_that_an_operator_releases_block_the_failover() {
         world.lose_primary(|world| world.cut_power(0));
     });
 }
+
+#[test]
+fn releasing_commits_again_and_again_does_not_put_off_degrading() {
+    run(plan, |world| {
+        world.hosts[0].network_cut = true;
+        let is_async = |world: &World| world.topology().is_some_and(|it| !it.durability.requires_acks());
+
+        // Undisturbed, the primary degrades after 2 s.
+        for _ in 0..5 {
+            world.run_for(1_500);
+            if is_async(world) {
+                break;
+            }
+            for tx in world.servers[0].wait_for(0) {
+                world.acknowledge(0, tx);
+            }
+        }
+        assert!(is_async(world));
+        world.reconnect(0);
+    });
+}

@@ -384,7 +384,7 @@ impl Mysqld {
     /// Sets the ack count. Returns the client commits that complete as a result.
     pub(crate) fn wait_for(&mut self, acknowledgements: u32) -> Vec<Tx> {
         if acknowledgements == 0 && self.acknowledgements > 0 {
-            self.counters.fallbacks += 1;
+            self.counters.switch_offs += 1;
             self.skips_waits &= self.ignores_resets;
         }
         self.acknowledgements = acknowledgements;

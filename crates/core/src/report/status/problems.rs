@@ -94,8 +94,8 @@ pub(crate) fn topology_problem(topology: &Topology) -> Option<Message> {
     if let Some(bypass) = topology.durability.bypass {
         let problem = format!("durability is degraded, and automatic failover is disabled: {bypass}");
         return Some(Message::new(problem).with_hint(
-            "the agent resets semi-sync, and this ends when a replica acknowledges; if it lasts although the replicas \
-             are healthy, switch over with 'mysql-ha-agent promote'",
+            "the agent makes commits wait again, and this ends when enough replicas acknowledge; if it lasts although \
+             they are healthy, switch over with 'mysql-ha-agent promote'",
         ));
     }
 

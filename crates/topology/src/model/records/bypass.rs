@@ -14,7 +14,7 @@ pub enum Bypass {
     SwitchedOff,
     /// MySQL's ack count was lower than the recorded one.
     LowAckCount,
-    /// A replica saw the primary begin a binary log whose name sorts before the previous one.
+    /// The primary began a binary log whose name does not sort after the previous one.
     LogOrder,
     /// A code written by a newer version.
     #[serde(other)]
@@ -45,8 +45,8 @@ impl fmt::Display for Bypass {
             Self::SwitchedOff => "semi-sync was switched off on the primary",
             Self::LowAckCount => "the primary's commits waited for fewer replicas than failover.sync_replicas",
             Self::LogOrder => {
-                "the primary began a binary log whose name sorts before the previous one, which keeps commits from \
-                 waiting for a replica"
+                "the primary began a binary log whose name does not sort after the previous one, so its commits may \
+                 not have waited for a replica"
             }
             Self::Unknown => "the primary's commits may not have waited for a replica",
         })
