@@ -1,5 +1,5 @@
 //! Notices at once when the local server begins a binary log whose name does not sort after the previous one. Commits
-//! may stop waiting then (`docs/internals/hazards.md#46-unreported-bypass`), which the next probe would show much later.
+//! may stop waiting then (`docs/internals/hazards.md#46-unreported-bypass`), which a probe would show much later.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
