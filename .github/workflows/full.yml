@@ -30,7 +30,7 @@ jobs:
       - uses: actions/setup-node@v4
         with:
           node-version: 26
-      - run: git config --global --add safe.directory "$PWD"
+      - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ matrix.part }}
