@@ -26,6 +26,7 @@ use mysql_ha_core::model::node_config::NodeConfig;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{Maintenance, MemberState, Topology};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::model::unknown::UnknownFields;
 use mysql_ha_core::readiness::{Forecast, Readiness};
 
 /// How long the replicas get to report their new source after a switchover.
@@ -111,6 +112,7 @@ pub(crate) async fn on(
         stopping: None,
         degrades: needs == Needs::Commits,
         restore: None,
+        unknown: UnknownFields::default(),
     };
     if let Err(error) = store(&tree, name, Some(&entry), check).await {
         return Err(match error.exit {
@@ -449,6 +451,7 @@ fn shutdown_entry(config: &Config) -> Maintenance {
         restore: None,
         by: asked_by(config, None),
         stopping: Some(incarnation),
+        unknown: UnknownFields::default(),
     }
 }
 

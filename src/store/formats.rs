@@ -7,10 +7,11 @@ use mysql_ha_core::model::high_water_mark::HighWaterMark;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::time::Moment;
 use mysql_ha_core::model::unit::Termination;
+use mysql_ha_core::model::unknown::UnknownFields;
 use mysql_ha_core::recovery::rewind::FileId;
 use mysql_ha_core::recovery::successor::ExitCause;
 
-/// The content of `agent.json`. A missing field has its default, and an unknown one is ignored.
+/// The content of `agent.json`. A missing field has its default, and an unknown one is kept.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AgentState {
@@ -28,6 +29,9 @@ pub struct AgentState {
     pub promoted_epoch: Option<u64>,
     /// The controller's part.
     pub controller: DurableState,
+    /// The fields of other releases.
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
 }
 
 impl AgentState {

@@ -12,6 +12,7 @@ use mysql_ha_core::model::high_water_mark::HighWaterMark;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::time::Moment;
 use mysql_ha_core::model::unit::{Termination, Terminator};
+use mysql_ha_core::model::unknown::UnknownFields;
 
 const NAMES: [&str; 8] = [
     "fenced",
@@ -54,6 +55,7 @@ pub(super) fn read(config: &Config, boot_id: &str, now: Moment) -> AgentState {
             unmanaged: unmanaged.unwrap_or_default().lines().map(str::to_owned).collect(),
             demotion: demotion.and_then(|text| serde_json::from_str(&text).ok()),
         },
+        unknown: UnknownFields::default(),
     }
 }
 

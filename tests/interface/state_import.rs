@@ -78,7 +78,8 @@ prop_compose! {
                     .map(|(epoch, to)| Demotion { attempt: "op 1".into(), epoch, to, to_address: "a:1".into() }),
                 ..DurableState::default()
             },
-        };
+unknown: Default::default(),
+};
         (state, files)
     }
 }

@@ -312,6 +312,7 @@ pub fn topology(epoch: u64) -> Record {
             evicted: Default::default(),
             floor: GtidSet::new(),
             incarnations: Default::default(),
+            unknown: Default::default(),
         },
         detached: Default::default(),
         discarded: Default::default(),
@@ -324,6 +325,7 @@ pub fn topology(epoch: u64) -> Record {
         filters: Vec::new(),
         draining: false,
         lost: GtidSet::new(),
+        unknown: Default::default(),
     }))
 }
 

@@ -327,6 +327,7 @@ mod tests {
             evicted: Default::default(),
             floor: GtidSet::new(),
             incarnations: BTreeMap::new(),
+            unknown: Default::default(),
         }
     }
 

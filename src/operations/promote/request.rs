@@ -16,6 +16,7 @@ use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{Progress, SwitchoverRequest};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::model::time::{Moment, milliseconds};
+use mysql_ha_core::model::unknown::UnknownFields;
 
 /// Time allowed beyond the timeout for a switchover to complete or roll back.
 pub(super) const GRACE: Duration = Duration::from_secs(15);
@@ -54,6 +55,7 @@ pub(crate) fn new_request(epoch: u64, from: String, to: String, timeout: Duratio
         saved: None,
         attach: Vec::new(),
         drain: None,
+        unknown: UnknownFields::default(),
     }
 }
 
@@ -342,6 +344,7 @@ mod tests {
             to,
             final_set: GtidSet::new(),
             hold_ms: 7_000,
+            unknown: Default::default(),
         });
         let request = |progress: &str| {
             let json = serde_json::json!({

@@ -265,6 +265,7 @@ fn standby_link(
     {
         let mut link = Link::new(source_side.id.clone(), remote, source_side.generation, true);
         link.remote_outdated = own_side.remote_outdated;
+        link.unknown = own_side.unknown.clone();
         return Ok(link);
     }
 
@@ -408,6 +409,7 @@ fn with_standby(config: &Config, topology: &Topology, link: &Link) -> Result<Top
     {
         active_side.generation = existing.generation;
         active_side.remote_outdated = existing.remote_outdated;
+        active_side.unknown = existing.unknown.clone();
     }
 
     Ok(Topology {

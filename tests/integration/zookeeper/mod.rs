@@ -65,6 +65,7 @@ fn request(operation: &str) -> Record {
         saved: None,
         attach: Vec::new(),
         drain: None,
+        unknown: Default::default(),
     })
 }
 

@@ -25,7 +25,7 @@ use crate::model::snapshot::{ClusterSnapshot, Versioned};
 use crate::model::time::Wall;
 use crate::model::voting::VotingRules;
 use crate::quorum;
-use crate::records::topology::new_member;
+use crate::records::topology::{new_member, update_member};
 
 /// How long the agents keep the writes stopped for a subcommand that may have died.
 pub(crate) const WRITE_STOP_LIMIT: Duration = Duration::from_secs(15);
@@ -278,11 +278,12 @@ fn restored_topology(old: &Topology, node: &NodeConfig, server: &ServerRecord, l
         member.state = MemberState::Na;
     }
     let restored = new_member(&node.address, &server.server_uuid, MemberState::Na);
-    members.insert(node.name.clone(), restored);
+    update_member(&mut members, &node.name, restored);
 
     let degraded = node.durability == DurabilityMode::Lossless;
     let mut durability = Durability {
         degraded,
+        unknown: old.durability.unknown.clone(),
         ..Durability::without_members(node.durability_settings())
     };
     // The restored server's vote counts, although it has lost transactions.
@@ -298,6 +299,7 @@ fn restored_topology(old: &Topology, node: &NodeConfig, server: &ServerRecord, l
         detached: old.detached.clone(),
         filters: old.filters.clone(),
         link: old.link.clone(),
+        unknown: old.unknown.clone(),
         ..Topology::initial(
             &old.cluster,
             epoch,

@@ -171,6 +171,7 @@ fn as_configured(ctx: &Context<'_>, old: &Durability) -> Durability {
     Durability {
         evicted: old.evicted.clone(),
         floor: old.floor.clone(),
+        unknown: old.unknown.clone(),
         ..empty
     }
 }

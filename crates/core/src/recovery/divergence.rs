@@ -189,6 +189,7 @@ mod tests {
             discarded: Default::default(),
             draining: false,
             lost: GtidSet::new(),
+            unknown: Default::default(),
         }
     }
 

@@ -306,10 +306,14 @@ pub(super) fn end_history(topology: &mut Topology) -> BTreeSet<String> {
     topology.kept_since = None;
     topology.forgotten = None;
     topology.lost = GtidSet::new();
-    topology.durability = Durability::without_members(DurabilitySettings {
+    let settings = DurabilitySettings {
         durability: topology.durability.mode,
         sync_replicas: topology.durability.sync_replicas,
-    });
+    };
+    topology.durability = Durability {
+        unknown: topology.durability.unknown.clone(),
+        ..Durability::without_members(settings)
+    };
     servers
 }
 

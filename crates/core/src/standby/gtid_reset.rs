@@ -15,6 +15,7 @@ use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{Role, Topology};
 use crate::model::time::Moment;
+use crate::model::unknown::UnknownFields;
 
 /// Returns what the standby leader does to begin the reset. `None` unless `standby follow` has requested one.
 pub(crate) fn begin(ctx: &Context<'_>, link: &Link) -> Option<Outcome> {
@@ -54,6 +55,7 @@ fn plan(ctx: &Context<'_>, topology: &Topology, link: &Link, since: Moment) -> C
         next.forgotten = Some(ForgottenGtids {
             before: before.clone(),
             after,
+            unknown: UnknownFields::default(),
         });
         link.gtid_reset = Some(GtidReset::Running {
             pending: &members - &topology.detached,
@@ -122,7 +124,7 @@ pub(crate) fn step(ctx: &Context<'_>) -> Option<Outcome> {
     let Some(GtidReset::Running { pending }) = &ctx.standby()?.gtid_reset else {
         return None;
     };
-    let ForgottenGtids { before, after } = topology.record.forgotten.as_ref()?;
+    let ForgottenGtids { before, after, .. } = topology.record.forgotten.as_ref()?;
     let uuid = &ctx.member()?.server_uuid;
     if !pending.contains(uuid) {
         return None;

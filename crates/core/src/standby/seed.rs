@@ -8,7 +8,7 @@ use crate::model::facts::ServerFacts;
 use crate::model::reason::Reason;
 use crate::model::records::{MemberState, Role, Topology};
 use crate::quorum;
-use crate::records::topology::new_member;
+use crate::records::topology::{new_member, update_member};
 use crate::recovery::clone::{self, Attempt};
 use crate::recovery::preconditions;
 
@@ -84,7 +84,7 @@ pub(super) fn take_out_of_service(
 fn after_clone(ctx: &Context<'_>, topology: &Topology, facts: &ServerFacts) -> Topology {
     let mut next = topology.clone();
     let member = new_member(&ctx.view.config.address, &facts.server_uuid, MemberState::Na);
-    next.members.insert(ctx.me().to_owned(), member);
+    update_member(&mut next.members, ctx.me(), member);
     next.detached.remove(&facts.server_uuid);
 
     next.last_writer = Some(ctx.me().to_owned());

@@ -10,6 +10,7 @@ use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{DrainRecord, Handover, Progress, Role, SwitchoverRequest};
 use crate::model::time::{Moment, milliseconds};
+use crate::model::unknown::UnknownFields;
 use crate::records::ownership::released_lease;
 use crate::records::topology;
 use crate::standby::{report, sides, trust, upstream};
@@ -119,6 +120,7 @@ pub(super) fn release(
         to: switchover.to.clone(),
         final_set: disabled.final_set,
         hold_ms: milliseconds(hold),
+        unknown: UnknownFields::default(),
     };
 
     let next = topology::handed_over(&topology.record, ctx, handover);

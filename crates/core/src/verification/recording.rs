@@ -7,6 +7,7 @@ use super::unverified;
 use super::variant::{Deviation, Kind, relation};
 use crate::model::records::{CloneOrigin, Topology, Variants, Verification};
 use crate::model::time::Wall;
+use crate::model::unknown::UnknownFields;
 
 /// How many tables, and how many definitions, are recorded by name for one member. Every client reads `topology`.
 pub const MAX_OBJECTS: usize = 20;
@@ -271,6 +272,7 @@ fn recipient_record(clone: &CompletedClone<'_>, donor: Verification, source: &Va
         clone: Some(CloneOrigin {
             origin: donor.origin().to_owned(),
             began: clone.began.clone(),
+            unknown: UnknownFields::default(),
         }),
         ..donor
     };

@@ -486,6 +486,7 @@ fn clone_does_not_start_while_it_is_unsafe() {
                 to: "db3".into(),
                 final_set: gtids(9),
                 hold_ms: 1000,
+                unknown: Default::default(),
             });
         }),
         ("writable", |world| world.facts().super_read_only = false),

@@ -172,6 +172,7 @@ fn data_from_before_a_gtid_reset_never_replicates() {
         world.topology().forgotten = Some(ForgottenGtids {
             before: gtids(last_forgotten),
             after: GtidSet::new(),
+            unknown: Default::default(),
         });
         world
     };
@@ -741,6 +742,7 @@ fn resetting(executed: GtidSet, after: GtidSet) -> World {
     world.topology().forgotten = Some(ForgottenGtids {
         before: gtids(9),
         after,
+        unknown: Default::default(),
     });
     world.topology().detached.insert(uuid("db2"));
     world.facts().executed = executed;

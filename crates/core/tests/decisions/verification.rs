@@ -286,6 +286,7 @@ fn the_primary_is_not_outvoted_by_clones_or_by_missing_rows() {
     let origin = CloneOrigin {
         origin: uuid("db2"),
         began: Wall::default(),
+        unknown: Default::default(),
     };
     world.topology().verification.get_mut("db3").unwrap().clone = Some(origin);
     assert_eq!(differing(world.topology()), ["db2", "db3"]);

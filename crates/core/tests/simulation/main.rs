@@ -48,6 +48,7 @@ mod sites;
 mod takeover;
 mod throughput;
 mod unit;
+mod upgrades;
 mod world;
 mod zones;
 

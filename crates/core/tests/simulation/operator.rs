@@ -133,6 +133,7 @@ impl World {
             saved: None,
             attach: Vec::new(),
             drain: None,
+            unknown: Default::default(),
         }
     }
 

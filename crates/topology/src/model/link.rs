@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::gtid::GtidSet;
 use super::message::Message;
+use super::unknown::UnknownFields;
 use super::unverified::Unverified;
 
 /// The other end of a link.
@@ -107,6 +108,9 @@ pub struct Link {
     /// See [`Self::grace`]. It is recorded because both sides must use the same value.
     #[serde(default = "grace_ms")]
     pub grace_ms: u64,
+    /// The fields of other releases.
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
 }
 
 /// How far a standby that has kept its data is in forgetting the GTIDs that its source lacks.
@@ -129,6 +133,9 @@ pub struct ForgottenGtids {
     pub before: GtidSet,
     /// The part of it that has come from the source.
     pub after: GtidSet,
+    /// The fields of other releases.
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
 }
 
 impl ForgottenGtids {
@@ -189,6 +196,7 @@ impl Link {
             grace_ms: self.grace_ms,
             remote_outdated: self.remote_outdated && standby,
             unverified,
+            unknown: self.unknown.clone(),
             ..fresh
         }
     }

@@ -10,4 +10,5 @@ pub mod reason;
 pub mod records;
 pub mod snapshot;
 pub mod time;
+pub mod unknown;
 pub mod unverified;

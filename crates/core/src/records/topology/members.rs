@@ -9,6 +9,7 @@ use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Member, MemberState, Topology};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::Moment;
+use crate::model::unknown::UnknownFields;
 use crate::verification;
 
 /// How long after a claim or an aborted switchover a replica stays readable without replicating from the primary.
@@ -57,7 +58,7 @@ pub(super) fn current_members(
     record_attached_replicas(&mut members, ctx, &primary.server_uuid);
     stop_reads_if_draining_or_stale(&mut members, topology, ctx);
 
-    members.insert(ctx.me().to_owned(), primary);
+    update_member(&mut members, ctx.me(), primary);
     non_sync::record(&mut members, &topology.durability.sync, ctx);
 
     let next = Topology {
@@ -117,9 +118,19 @@ fn record_attached_replicas(members: &mut BTreeMap<String, Member>, ctx: &Contex
             .iter()
             .any(|(name, other)| *name != agent.name && other.server_uuid == member.server_uuid);
         if !is_duplicate {
-            members.insert(agent.name.clone(), member);
+            update_member(members, &agent.name, member);
         }
     }
+}
+
+/// Stores the entry of `name`. What other releases have recorded stays, unless it is about another server.
+pub(crate) fn update_member(members: &mut BTreeMap<String, Member>, name: &str, mut member: Member) {
+    if let Some(previous) = members.remove(name)
+        && previous.server_uuid == member.server_uuid
+    {
+        member.unknown = previous.unknown;
+    }
+    members.insert(name.to_owned(), member);
 }
 
 /// Marks readable members in maintenance as draining, and stops the reads of those and of members with stale data.
@@ -215,5 +226,6 @@ pub(crate) fn new_member(address: &str, server_uuid: &str, state: MemberState) -
         non_sync: false,
         draining: false,
         container: false,
+        unknown: UnknownFields::default(),
     }
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use self::gtids::not_received;
 pub(crate) use self::gtids::{acknowledged, expected, extra_on_replica, has_no_errant, unpublished_gtids};
 pub use self::members::{is_attached, receives};
-pub(crate) use self::members::{new_member, replicates_from};
+pub(crate) use self::members::{new_member, replicates_from, update_member};
 pub(crate) use self::sync_members::{is_adopted_into_sync_set, record_incarnations, record_incarnations_at_claim};
 
 use self::members::{briefly_unreported, current_members, own_member, replica_member};

@@ -7,6 +7,7 @@ use super::serde_helpers::{counter, is_false};
 use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::time::Wall;
+use crate::model::unknown::UnknownFields;
 
 /// The state of a switchover request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,6 +76,9 @@ pub struct SwitchoverRequest {
     /// The drain, once the lease is released.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain: Option<DrainRecord>,
+    /// The fields of other releases.
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
 }
 
 /// `control/pause`: suspends automatic role changes. Takes effect once the primary's lease carries its operation id.
@@ -116,6 +120,9 @@ pub struct Maintenance {
     /// The restore for which the member is out of service.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore: Option<Restore>,
+    /// The fields of other releases.
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
 }
 
 /// The progress of `restore` on one member (`docs/guides/restore.md`).
@@ -139,6 +146,14 @@ pub struct Restore {
     /// Some of the cluster's objects that the dump lacks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub omitted: Vec<String>,
+    /// The fields of other releases.
+    #[serde(flatten, deserialize_with = "beside_phase")]
+    pub unknown: UnknownFields,
+}
+
+/// Reads [`Restore::unknown`]. Serde leaves the fields of a flattened enum to the next reader.
+fn beside_phase<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<UnknownFields, D::Error> {
+    Ok(UnknownFields::deserialize(deserializer)?.without(&["phase", "epoch"]))
 }
 
 /// The phase of a [`Restore`].

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Bypass;
 use crate::model::gtid::GtidSet;
+use crate::model::unknown::UnknownFields;
 
 /// The durability the operator asked for (`failover.durability`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,6 +88,9 @@ pub struct Durability {
     /// [`ServerRecord::incarnation`]: super::ServerRecord::incarnation
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub incarnations: BTreeMap<String, String>,
+    /// The fields of other releases.
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
 }
 
 impl Durability {
@@ -104,6 +108,7 @@ impl Durability {
             evicted: BTreeMap::new(),
             floor: GtidSet::new(),
             incarnations: BTreeMap::new(),
+            unknown: UnknownFields::default(),
         }
     }
 

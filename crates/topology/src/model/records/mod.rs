@@ -1,8 +1,8 @@
 //! The ZooKeeper records, shared by agents, subcommands and clients (`docs/reference/zookeeper.md`).
 //!
 //! The JSON form of these types is a stable interface. They derive serde's traits directly, which avoids a duplicate
-//! set of types for the core. Unknown fields are ignored, so a newer agent can add fields within the same `format`. A
-//! higher `format` is rejected ([`Topology::FORMAT`]).
+//! set of types for the core. A newer agent can add fields within the same `format`: the records that several agents
+//! rewrite keep [those that they do not know](super::unknown). A higher `format` is rejected ([`Topology::FORMAT`]).
 
 mod agent;
 mod bypass;

@@ -12,6 +12,7 @@ use crate::model::gtid::GtidSet;
 use crate::model::link::{ForgottenGtids, Link};
 use crate::model::reason::Reason;
 use crate::model::time::Wall;
+use crate::model::unknown::UnknownFields;
 use crate::model::unverified::Unverified;
 
 /// `topology`: the authoritative cluster state. A versioned write always replaces the whole record.
@@ -87,6 +88,9 @@ pub struct Topology {
     /// been compared or cloned. A standby has [`Link::unverified`] instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unverified: Option<Unverified>,
+    /// The fields of other releases.
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
 }
 
 // Because of `#[serde(remote = "Self")]`, the derived code becomes the inherent functions `Topology::serialize` and
@@ -160,6 +164,7 @@ impl Topology {
             link: None,
             verification: BTreeMap::new(),
             unverified: None,
+            unknown: UnknownFields::default(),
         }
     }
 
@@ -239,6 +244,9 @@ pub struct Member {
     /// It runs in a container. Hints need to know this while its agent is absent.
     #[serde(default, skip_serializing_if = "is_false")]
     pub container: bool,
+    /// The fields of other releases.
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
 }
 
 /// What a client may do with a member.
@@ -278,4 +286,7 @@ pub struct Handover {
     /// How long the other members delay an election. Each counts on its own clock, from when it first sees this record
     /// (`docs/internals/hazards.md#19-abandoned-switchover`).
     pub hold_ms: u64,
+    /// The fields of other releases.
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
 }

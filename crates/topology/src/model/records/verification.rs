@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::serde_helpers::is_false;
 use crate::model::time::Wall;
+use crate::model::unknown::UnknownFields;
 
 /// Maps a database object to a token that stands for its contents, and reveals none of its data.
 ///
@@ -37,6 +38,9 @@ pub struct Verification {
     /// It may have writes that the GTIDs do not show, and has been neither compared nor cloned since.
     #[serde(skip_serializing_if = "is_false")]
     pub may_have_unlogged_writes: bool,
+    /// The fields of other releases.
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
 }
 
 impl Verification {
@@ -54,4 +58,7 @@ pub struct CloneOrigin {
     pub origin: String,
     /// When the clone began.
     pub began: Wall,
+    /// The fields of other releases.
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
 }
