@@ -72,7 +72,14 @@ impl Agent {
             metrics: Arc::default(),
             classify: mpsc::channel(1).0,
         };
-        let coordination = Coordination::start(config, &shared, None, watch::channel(Some(true)).1, mpsc::channel(1).0);
+        let coordination = Coordination::start(
+            config,
+            &shared,
+            None,
+            false,
+            watch::channel(Some(true)).1,
+            mpsc::channel(1).0,
+        );
         let agent = Self {
             snapshot: coordination.executor.viewer.view(),
             lease: coordination.executor.keeper.lease(),

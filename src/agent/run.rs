@@ -143,6 +143,7 @@ fn start_tasks(startup: Startup, panic: PanicFlag) -> RunningAgent {
         &config,
         &shared,
         startup.predecessor,
+        startup.inherited.is_some(),
         guard_running.clone(),
         fatal.clone(),
     );

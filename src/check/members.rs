@@ -477,6 +477,7 @@ mod tests {
     fn agent(name: &str, address: &str, boot_id: &str, home: &str, uuid: &str) -> AgentRecord {
         let json = serde_json::json!({
             "name": name, "address": address, "boot_id": boot_id, "home": home, "instance": "i", "agent_version": "0",
+            "format": 1,
             "proposes": {"durability": "async", "sync_replicas": 1}, "replication_user": "repl",
             "limits": {"cooldown_ms": 60_000, "max_lag_ms": 30_000},
             "at": "2026-11-30T10:00:00.000Z", "priority": 100, "role": "replica", "row": "SteadyReplica",

@@ -136,7 +136,13 @@ async fn run_subcommand(cli: &Cli, config: &Config, out: &Printer) -> Result<Exi
         CliCommand::Status { watch, .. } => status_command(config, cli.json, *watch).await?,
         CliCommand::History { last } => history_command(config, out, last.get()).await?,
         CliCommand::Config(ConfigCommand::Show) => show_config(config, cli.json),
-        CliCommand::Config(ConfigCommand::Test) => out.done(&config_test::would_start(config)?),
+        CliCommand::Config(ConfigCommand::Test { online }) => {
+            let result = config_test::would_start(config)?;
+            if *online {
+                config_test::would_be_admitted(config).await?;
+            }
+            out.done(&result)
+        }
 
         CliCommand::Promote(args) => promote_command(config, args, out).await?,
         CliCommand::Handover => match promote::handover(config, out).await? {

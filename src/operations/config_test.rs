@@ -1,4 +1,4 @@
-//! `config test`: checks offline that the agent and the guard can restart with a configuration.
+//! `config test`: checks that the agent and the guard can restart with a configuration.
 //!
 //! The package runs it during an upgrade, because a failed restart would leave the primary unmanaged.
 
@@ -6,9 +6,11 @@ use crate::agent::run::observed_primary;
 use crate::config::Config;
 use crate::local_server::directories::trusted_directories;
 use crate::local_server::mysqld;
-use crate::operations::local_lease;
+use crate::operations::{local_lease, session};
 use crate::os::runtime::exit::{SubcommandError, refused};
 use crate::store;
+use mysql_ha_core::model::format;
+use mysql_ha_core::model::link::Remote;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::Mode;
 
@@ -39,6 +41,27 @@ pub(crate) fn would_start(config: &Config) -> Result<String, SubcommandError> {
     }
 
     Ok("the agent and the guard can start with this configuration\n".to_owned())
+}
+
+/// Fails with exit code 5 if an agent at either site is too old, and with 3 if our own ZooKeeper is unreachable.
+pub(crate) async fn would_be_admitted(config: &Config) -> Result<(), SubcommandError> {
+    let own = session::open(config).await?.now();
+    if format::has_admitted(&own, &config.name) {
+        return Ok(());
+    }
+    if let Some(why) = format::describe_too_old(&own) {
+        return Err(refused(why));
+    }
+
+    // The agent also starts while the other site is unreachable.
+    let link = own.topology.record().and_then(|topology| topology.link.as_ref());
+    if let Some(Remote::Cluster { name, zookeeper }) = link.map(|link| &link.remote)
+        && let Ok(other) = session::open(&config.of_cluster(name, zookeeper)).await
+        && let Some(why) = format::describe_too_old(&other.now())
+    {
+        return Err(refused(why));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -30,6 +30,7 @@ pub(crate) fn switched(reason: &str) -> ClusterSnapshot {
     let agent = |name: &str, reason: &str| {
         let json = serde_json::json!({
             "name": name, "address": "10.0.0.1:3306", "boot_id": "b", "instance": "i", "agent_version": "0", "at": at(10),
+            "format": 1,
             "proposes": {"durability": "async", "sync_replicas": 1}, "replication_user": "repl",
             "limits": {"cooldown_ms": 60_000, "max_lag_ms": 30_000},
             "priority": 100, "role": "replica", "row": "ChangeSource",

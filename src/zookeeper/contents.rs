@@ -165,6 +165,7 @@ fn fallback_record<T>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use mysql_ha_core::model::snapshot::UnreadableAgent;
 
     const LEASE: &str = r#"{"name": "db1", "epoch": 1, "sequence": 5, "ttl_ms": 10000, "opened": true}"#;
 
@@ -320,7 +321,10 @@ mod tests {
             &data("?", 1, 0),
             Moment(2),
         );
-        assert!(snapshot.agents.is_empty() && snapshot.unreadable_agents["db1"].text().starts_with("not JSON"));
+        assert!(snapshot.agents.is_empty());
+        assert!(
+            matches!(&snapshot.unreadable_agents["db1"], UnreadableAgent::Invalid(why) if why.text().starts_with("not JSON"))
+        );
         apply(
             &mut snapshot,
             &tree,

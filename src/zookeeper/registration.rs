@@ -176,7 +176,7 @@ impl Registration {
             at: (self.clock)(),
         });
 
-        let deadline = first.at + session_expiry_wait(live);
+        let deadline = first.at + session_expiry_wait(live.granted);
         let remaining = deadline.until((self.clock)());
         if refreshed(&first.stat, stat) || remaining.is_zero() {
             return Err(RegistrationError::Taken {
@@ -301,8 +301,8 @@ fn refreshed(first: &Stat, now: &Stat) -> bool {
 
 /// Returns how long a dead client's session can last: the timeout, rounded up to a ZooKeeper tick. Clients cannot query
 /// the tick, but it is at most half the minimum session timeout.
-fn session_expiry_wait(live: &LiveSession) -> Duration {
-    live.granted * 3 / 2
+pub(crate) fn session_expiry_wait(granted: Duration) -> Duration {
+    granted * 3 / 2
 }
 
 #[cfg(test)]
@@ -312,6 +312,7 @@ mod tests {
     fn agent(address: &str, boot_id: &str, home: Option<&str>) -> AgentRecord {
         let json = serde_json::json!({
             "name": "db1", "address": address, "boot_id": boot_id, "home": home, "instance": "i", "agent_version": "0",
+            "format": 1,
             "proposes": {"durability": "async", "sync_replicas": 1}, "replication_user": "repl",
             "limits": {"cooldown_ms": 60_000, "max_lag_ms": 30_000},
             "at": "2026-11-30T10:00:00.000Z", "priority": 100, "role": "primary", "row": "SteadyPrimary",

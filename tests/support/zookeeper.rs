@@ -12,6 +12,7 @@ use mysql_ha_agent::zookeeper::tree::Tree;
 use mysql_ha_agent::zookeeper::viewer::{Viewer, watch_cluster};
 use mysql_ha_agent::zookeeper::writer::Writer;
 use mysql_ha_core::model::action::{Op, Path, Purpose, Record, Write};
+use mysql_ha_core::model::format;
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{
@@ -399,7 +400,7 @@ pub fn record(name: &str, instance: &str) -> AgentRecord {
         non_sync: false,
         replica_source: None,
         never_degrades: false,
-        format: AgentRecord::FORMAT,
+        format: format::CURRENT,
         idle: false,
         standby_grace_s: None,
         standby_grace_end: None,

@@ -5,6 +5,7 @@
 //! [`super::readiness`].
 
 use super::message::describe_errant;
+use crate::model::format;
 use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::platform::{Platform, Remedy};
@@ -13,7 +14,7 @@ use crate::model::records::{
     ServerRecord, Stage, Topology,
 };
 use crate::model::service::SLOW_COMMIT;
-use crate::model::snapshot::{ClusterSnapshot, Node};
+use crate::model::snapshot::{ClusterSnapshot, Node, UnreadableAgent};
 
 /// Returns the `topology` record, or why there is none.
 pub fn topology(snapshot: &ClusterSnapshot) -> Result<&Topology, Message> {
@@ -58,13 +59,18 @@ pub fn agent<'a>(snapshot: &'a ClusterSnapshot, name: &str) -> Result<&'a AgentR
         return Ok(&agent.record);
     }
 
-    if let Some(why) = snapshot.unreadable_agents.get(name) {
-        let hint = format!("check the agent's version on {name}, and what else writes the znode agents/{name}");
-        return Err(why.clone().context("cannot read the agent's record").with_hint(hint));
-    }
-
-    let hint = Platform::of_member(snapshot, name).hint(Remedy::StartAgentOn(name));
-    Err(Message::new("the agent is not running or cannot reach ZooKeeper").with_hint(hint))
+    let why = match snapshot.unreadable_agents.get(name) {
+        Some(UnreadableAgent::TooOld(agent)) => format::describe("the agent", agent),
+        Some(UnreadableAgent::Invalid(why)) => {
+            let hint = format!("check the agent's version on {name}, and what else writes the znode agents/{name}");
+            why.clone().context("cannot read the agent's record").with_hint(hint)
+        }
+        None => {
+            let hint = Platform::of_member(snapshot, name).hint(Remedy::StartAgentOn(name));
+            Message::new("the agent is not running or cannot reach ZooKeeper").with_hint(hint)
+        }
+    };
+    Err(why)
 }
 
 /// Returns a finding for each node in [`ClusterSnapshot::damaged`].

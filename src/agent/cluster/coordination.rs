@@ -8,6 +8,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error};
 
+use super::admission::Admission;
 use super::renewal::RenewalTask;
 use crate::agent::effects::executors::{ZookeeperExecutor, write_archive_records};
 use crate::agent::shared::{BusyFlag, Shared};
@@ -59,6 +60,7 @@ impl Coordination {
         config: &Config,
         shared: &Shared,
         predecessor: Option<String>,
+        has_inherited_lease: bool,
         guard: watch::Receiver<Option<bool>>,
         fatal: mpsc::Sender<SubcommandError>,
     ) -> Self {
@@ -86,6 +88,11 @@ impl Coordination {
             registration: registration.clone(),
             writer: writer.clone(),
             snapshot: viewer.view(),
+            admission: Some(Admission {
+                shared: shared.clone(),
+                snapshot: viewer.view(),
+                has_inherited_lease,
+            }),
             registered_session: 0,
             registration_error: None,
             missing_since: None,

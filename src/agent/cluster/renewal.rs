@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
+use super::admission::Admission;
 use crate::agent::shared::{ServerCell, Shared, now};
 use crate::os::clock;
 use crate::os::files::lease_file::LeaseFile;
@@ -46,7 +47,9 @@ pub struct RenewalTask {
     pub snapshot: watch::Receiver<Arc<ClusterSnapshot>>,
     /// Creates the directories.
     pub writer: Writer,
-    /// Stops the agent if another agent has its name.
+    /// The check that precedes the first registration, until it has run.
+    pub(super) admission: Option<Admission>,
+    /// Stops the agent if another agent has its name, or is too old.
     pub fatal: mpsc::Sender<SubcommandError>,
     /// The session in which the agent last registered.
     pub registered_session: i64,
@@ -98,12 +101,27 @@ impl RenewalTask {
         }
     }
 
+    /// Runs the admission check in the first session. Never returns if it fails.
+    async fn ensure_admitted(&mut self) {
+        let Session::Connected { granted, .. } = self.snapshot.borrow().session else {
+            return;
+        };
+        let Some(admission) = self.admission.take() else {
+            return;
+        };
+
+        if let Err(why) = admission.check(granted).await {
+            let _ = self.fatal.send(SubcommandError::new(Exit::Refused, why)).await;
+            std::future::pending::<()>().await;
+        }
+    }
+
     /// Registers below `agents` in each new session, because the node is ephemeral.
     async fn ensure_registered(&mut self, record: &AgentRecord) {
         let Session::Connected { id, .. } = self.snapshot.borrow().session else {
             return;
         };
-        if id == self.registered_session {
+        if id == self.registered_session || self.admission.is_some() {
             return;
         }
 
@@ -173,6 +191,7 @@ impl RenewalTask {
 
     /// Renews the lease, or only publishes the observation if none is held.
     async fn renew_or_publish(&mut self, schedule: &mut Schedule) -> Renewal {
+        self.ensure_admitted().await;
         let record = self.record();
         self.ensure_registered(&record).await;
 

@@ -229,8 +229,12 @@ pub enum ConfigCommand {
     /// Print the configuration, including defaults, with secrets masked
     Show,
 
-    /// Test whether the agent and the guard would start; contacts no server
-    Test,
+    /// Test whether the agent and the guard would start; contacts no server by default
+    Test {
+        /// Also ask ZooKeeper whether the other agents are recent enough
+        #[arg(long)]
+        online: bool,
+    },
 }
 
 impl CliCommand {

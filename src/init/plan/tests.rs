@@ -116,6 +116,7 @@ impl Host {
     fn with_agent(mut self, name: &str, uuid: &str) -> Self {
         let record = json!({
             "name": name, "address": format!("{name}:3306"), "boot_id": "b", "instance": "i", "agent_version": "0",
+            "format": 1,
             "proposes": {"durability": "async", "sync_replicas": 1}, "replication_user": "repl",
             "limits": {"cooldown_ms": 60_000, "max_lag_ms": 30_000},
             "at": at(0), "priority": 100, "role": "replica", "row": "SteadyReplica",

@@ -13,6 +13,7 @@ use crate::durability::acks;
 use crate::eligibility::non_sync;
 use crate::findings;
 use crate::model::action::{Op, Path, Purpose, Record};
+use crate::model::format;
 use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::node_config::NodeConfig;
@@ -78,7 +79,7 @@ pub(crate) fn await_new_data(ctx: &Context<'_>) -> Option<Outcome> {
     Some(Outcome::wait(Role::Replica, Reason::Restoring, text))
 }
 
-/// Checks that the member `name` is a replica, and that all agents run the same version and will act on a restore.
+/// Checks that the member `name` is a replica, and that all agents will act on a restore.
 ///
 /// # Errors
 /// What stands in the way, with a hint.
@@ -93,14 +94,12 @@ pub fn check_replica(snapshot: &ClusterSnapshot, name: &str) -> Result<(), Messa
         return Err(Message::new(format!("{name} is not a member")).with_hint("run this command on a replica"));
     }
 
-    let own = findings::agent(snapshot, name)?;
+    findings::agent(snapshot, name)?;
+    if let Some(why) = format::describe_too_old(snapshot) {
+        return Err(why);
+    }
+
     for (other, agent) in &snapshot.agents {
-        if agent.record.agent_version != own.agent_version {
-            return Err(
-                Message::new(format!("the agents on {name} and {other} differ in version"))
-                    .with_hint("upgrade them all"),
-            );
-        }
         if agent.record.mode == Mode::Observe && topology.members.contains_key(other) {
             return Err(Message::new(format!("failover.mode is observe on {other}")).with_hint("use another mode"));
         }

@@ -25,5 +25,5 @@ pub mod view;
 pub mod voting;
 
 pub use mysql_ha_topology::model::{
-    gtid, gtid_base, lifecycle, link, message, reason, records, snapshot, time, unknown, unverified,
+    format, gtid, gtid_base, lifecycle, link, message, reason, records, snapshot, time, unknown, unverified,
 };

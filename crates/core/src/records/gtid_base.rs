@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use crate::model::action::{Op, Path, Purpose, Record, Write};
+use crate::model::format;
 use crate::model::gtid_base::{GtidBase, GtidBases};
 use crate::model::snapshot::{ClusterSnapshot, Session};
 
@@ -14,7 +15,7 @@ const MIN_LIFETIME: Duration = Duration::from_secs(10);
 
 /// Returns the base for the records that are written now, or `None` if they must be complete.
 pub fn for_writing(snapshot: &ClusterSnapshot) -> Option<&GtidBase> {
-    if !snapshot.is_usable() || !snapshot.all_agents_are_current() {
+    if !snapshot.is_usable() || !format::is_understood(snapshot, format::GTID_BASE) {
         return None;
     }
     Some(&snapshot.gtid_base.record()?.current)
@@ -24,7 +25,7 @@ pub fn for_writing(snapshot: &ClusterSnapshot) -> Option<&GtidBase> {
 pub fn replacement(snapshot: &ClusterSnapshot) -> Option<Write> {
     let master = snapshot.master.present()?;
     let is_ours = matches!(snapshot.session, Session::Connected { id, .. } if id == master.owner);
-    if !is_ours || !snapshot.is_usable() || !snapshot.all_agents_are_current() {
+    if !is_ours || !snapshot.is_usable() || !format::is_understood(snapshot, format::GTID_BASE) {
         return None;
     }
 

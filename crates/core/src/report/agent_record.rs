@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::decision::{Decision, Lag, Outcome};
 use crate::model::facts::{Channel, IoThread, ServerFacts};
+use crate::model::format;
 use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::node_config::NodeConfig;
@@ -36,7 +37,7 @@ pub fn agent_record(
         home: config.home.clone(),
         instance: config.instance.clone(),
         agent_version: config.agent_version.clone(),
-        format: AgentRecord::FORMAT,
+        format: format::CURRENT,
         at: wall,
         zone: config.zone.clone(),
         priority: config.priority,

@@ -52,12 +52,16 @@ pub fn publication(snapshot: &ClusterSnapshot, report: &AgentRecord, now: Moment
 
 /// Returns the primary's record, unless something is going on that may need the replicas' reports.
 fn undisturbed_primary(snapshot: &ClusterSnapshot, now: Moment) -> Option<&AgentRecord> {
-    if !snapshot.is_usable() || !snapshot.all_agents_are_current() {
+    if !snapshot.is_usable() {
         return None;
     }
 
     let topology = snapshot.topology.present()?;
     if now.since(topology.first_seen) < SETTLE_TIME || topology.record.durability.degraded {
+        return None;
+    }
+    let mut members = topology.record.members.keys();
+    if !members.all(|name| snapshot.agents.contains_key(name)) {
         return None;
     }
     if let Some(request) = snapshot.switchover.record()

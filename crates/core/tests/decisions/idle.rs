@@ -72,13 +72,12 @@ fn any_change_of_the_server_is_published() {
 
 #[test]
 fn every_report_is_published_while_the_cluster_may_need_it() {
-    let changes: [fn(&mut World); 8] = [
+    let changes: [fn(&mut World); 7] = [
         |world| world.topology().primary = None,
         |world| world.topology().durability.degraded = true,
         |world| world.agent("db1").unacknowledged = gtids(1),
         |world| node(world, "db1").record.reason = Reason::Blocked,
         |world| node(world, "db1").first_seen = NOW - ms(1300),
-        |world| node(world, "db1").record.format = 0,
         |world| drop(world.view.snapshot.agents.remove("db3")),
         |world| world.view.snapshot.switchover = Node::Present(seen(request(Progress::Requested), 0, ms(0))),
     ];

@@ -40,6 +40,7 @@ mod scenarios;
 mod standby;
 mod takeover;
 mod unmanaged;
+mod upgrades;
 mod verification;
 mod versions;
 

@@ -13,7 +13,7 @@ use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{HistoryRecord, Lease, MemberState, Mode, Pause, Phases, Progress};
 use mysql_ha_core::model::rule::Rule;
 use mysql_ha_core::model::server::{Health, Process};
-use mysql_ha_core::model::snapshot::{Node, Session};
+use mysql_ha_core::model::snapshot::{Node, Session, UnreadableAgent};
 use mysql_ha_core::model::time::Wall;
 use mysql_ha_core::readiness::{Ages, estimate_cooldown};
 
@@ -1040,7 +1040,7 @@ fn status_reports_an_unreadable_agent_record() {
     let mut snapshot = primary().view.snapshot;
     snapshot.agents.clear();
     snapshot.unreadable_agents = ["db1", "db2", "db3", "db4"]
-        .map(|name| (name.into(), "not JSON".into()))
+        .map(|name| (name.into(), UnreadableAgent::Invalid("not JSON".into())))
         .into();
     let status = status("orders", &snapshot, &ages);
     assert_eq!(status.problems.len(), 4, "{status:?}");

@@ -1,5 +1,6 @@
 //! The data that agents and clients share. It uses no clock, I/O, async or logging.
 
+pub mod format;
 pub mod gtid;
 pub mod gtid_base;
 pub mod lifecycle;

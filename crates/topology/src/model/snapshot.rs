@@ -31,7 +31,7 @@ pub struct ClusterSnapshot {
     /// `agents/*` by name.
     pub agents: BTreeMap<String, Versioned<AgentRecord>>,
     /// The `agents/*` that hold no valid record, with the reason. Decisions treat these agents as absent.
-    pub unreadable_agents: BTreeMap<String, Message>,
+    pub unreadable_agents: BTreeMap<String, UnreadableAgent>,
     /// `election/lock-*` by sequence.
     pub locks: BTreeMap<i64, Versioned<Vote>>,
     /// `control/switchover`.
@@ -114,34 +114,29 @@ impl ClusterSnapshot {
         self.maintenance_of(name)?.restore.as_ref()
     }
 
-    /// Returns whether every agent that reads this cluster's records is known to have [`AgentRecord::FORMAT`]. An agent
-    /// that is down may return with any version.
-    #[must_use]
-    pub fn all_agents_are_current(&self) -> bool {
-        let Some(topology) = self.topology.record() else {
-            return false;
-        };
-        if topology
-            .link
-            .as_ref()
-            .is_some_and(|link| link.remote.is_cluster() && link.remote_outdated)
-        {
-            return false;
-        }
-
-        let are_present = topology.members.keys().all(|name| self.agents.contains_key(name));
-        are_present
-            && self
-                .agents
-                .values()
-                .all(|agent| agent.record.format >= AgentRecord::FORMAT)
-    }
-
     /// Returns the node of agent `name` if session `id` owns it.
     #[must_use]
     pub fn agent_in(&self, name: &str, id: i64) -> Option<&Versioned<AgentRecord>> {
         self.agents.get(name).filter(|agent| agent.owner == id)
     }
+}
+
+/// Why an `agents/<name>` node has no record that this release can use.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum UnreadableAgent {
+    /// Its content is not a valid record, or may not be read.
+    Invalid(Message),
+    /// The agent's format is below `format::OLDEST`.
+    TooOld(TooOld),
+}
+
+/// The node of an agent that is too old.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TooOld {
+    /// Its `agent_version`.
+    pub release: String,
+    /// The node's data version, which grows while the agent is alive.
+    pub version: i32,
 }
 
 /// The state of the ZooKeeper session.

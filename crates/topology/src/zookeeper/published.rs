@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 
+use serde::Deserialize;
 use tracing::warn;
 use zookeeper_client::Stat;
 
-use super::tree::{Tree, decode, decode_expanded};
+use super::tree::{Tree, decode, decode_expanded, excerpt};
+use crate::model::format;
 use crate::model::message::Message;
 use crate::model::path::Path;
 use crate::model::records::AgentRecord;
-use crate::model::snapshot::{ClusterSnapshot, Node, Versioned};
+use crate::model::snapshot::{ClusterSnapshot, Node, TooOld, UnreadableAgent, Versioned};
 use crate::model::time::Moment;
 
 /// The result of reading a node.
@@ -40,22 +42,47 @@ pub fn apply_published(snapshot: &mut ClusterSnapshot, tree: &Tree, path: &Path,
                 snapshot.lost_gtid_base = last;
             }
         }
-        Path::Agent(name) => {
-            let previous = snapshot.agents.remove(name);
-            snapshot.unreadable_agents.remove(name);
-
-            match decode_agent(snapshot, previous, path, answer, now) {
-                Node::Present(agent) => {
-                    snapshot.agents.insert(name.clone(), agent);
-                }
-                Node::Unreadable { why, .. } => {
-                    snapshot.unreadable_agents.insert(name.clone(), why);
-                }
-                Node::Absent => {}
-            }
-        }
+        Path::Agent(name) => apply_agent(snapshot, name, path, answer, now),
         _ => {}
     }
+}
+
+/// Files the node of agent `name` under `agents` or `unreadable_agents`.
+fn apply_agent(snapshot: &mut ClusterSnapshot, name: &str, path: &Path, answer: &Answer, now: Moment) {
+    let previous = snapshot.agents.remove(name);
+    snapshot.unreadable_agents.remove(name);
+
+    let unreadable = match too_old(answer) {
+        Some(agent) => UnreadableAgent::TooOld(agent),
+        None => match decode_agent(snapshot, previous, path, answer, now) {
+            Node::Present(agent) => {
+                snapshot.agents.insert(name.to_owned(), agent);
+                return;
+            }
+            Node::Unreadable { why, .. } => UnreadableAgent::Invalid(why),
+            Node::Absent => return,
+        },
+    };
+    snapshot.unreadable_agents.insert(name.to_owned(), unreadable);
+}
+
+/// Returns the agent that has written `answer`, if its format is too old. Reads only what every release publishes.
+fn too_old(answer: &Answer) -> Option<TooOld> {
+    #[derive(Deserialize)]
+    struct Header {
+        agent_version: String,
+        #[serde(default)]
+        format: u32,
+    }
+
+    let Answer::Data(bytes, stat) = answer else {
+        return None;
+    };
+    let header: Header = decode(bytes).ok()?;
+    (header.format < format::OLDEST).then(|| TooOld {
+        release: excerpt(&header.agent_version),
+        version: stat.version,
+    })
 }
 
 /// Replaces `node` with what was read.

@@ -172,7 +172,7 @@ pub fn decode_expanded<T: DeserializeOwned + Abbreviable>(
 
 /// Shortens text that quotes a node. Agents log and publish the error, and ZooKeeper closes a connection that writes
 /// more than 1 MB.
-fn excerpt(text: &str) -> String {
+pub(super) fn excerpt(text: &str) -> String {
     text.chars()
         .filter(|character| !character.is_control())
         .take(MAX_EXCERPT_CHARS)

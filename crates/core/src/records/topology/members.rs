@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::eligibility::{non_sync, stalls};
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Member, MemberState, Topology};
-use crate::model::snapshot::ClusterSnapshot;
+use crate::model::snapshot::{ClusterSnapshot, UnreadableAgent};
 use crate::model::time::Moment;
 use crate::model::unknown::UnknownFields;
 use crate::verification;
@@ -60,6 +60,7 @@ pub(super) fn current_members(
 
     update_member(&mut members, ctx.me(), primary);
     non_sync::record(&mut members, &topology.durability.sync, ctx);
+    record_formats(&mut members, &ctx.view.snapshot);
 
     let next = Topology {
         members: members.clone(),
@@ -119,6 +120,17 @@ fn record_attached_replicas(members: &mut BTreeMap<String, Member>, ctx: &Contex
             .any(|(name, other)| *name != agent.name && other.server_uuid == member.server_uuid);
         if !is_duplicate {
             update_member(members, &agent.name, member);
+        }
+    }
+}
+
+/// Records the format of each member's agent, so that the gate holds while that agent is down.
+pub(super) fn record_formats(members: &mut BTreeMap<String, Member>, snapshot: &ClusterSnapshot) {
+    for (name, member) in members {
+        if let Some(agent) = snapshot.agents.get(name) {
+            member.format = agent.record.format;
+        } else if let Some(UnreadableAgent::TooOld(_)) = snapshot.unreadable_agents.get(name) {
+            member.format = 0;
         }
     }
 }
@@ -226,6 +238,7 @@ pub(crate) fn new_member(address: &str, server_uuid: &str, state: MemberState) -
         non_sync: false,
         draining: false,
         container: false,
+        format: 0,
         unknown: UnknownFields::default(),
     }
 }

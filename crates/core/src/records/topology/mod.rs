@@ -12,7 +12,7 @@ pub use self::members::{is_attached, receives};
 pub(crate) use self::members::{new_member, replicates_from, update_member};
 pub(crate) use self::sync_members::{is_adopted_into_sync_set, record_incarnations, record_incarnations_at_claim};
 
-use self::members::{briefly_unreported, current_members, own_member, replica_member};
+use self::members::{briefly_unreported, current_members, own_member, record_formats, replica_member};
 use self::sync_members::{evicted_by_others, grow_sync_set};
 use crate::context::Context;
 use crate::eligibility::{filters, non_sync};
@@ -35,6 +35,7 @@ pub(crate) fn adopted(ctx: &Context<'_>) -> Option<Topology> {
         }
     }
     members.insert(config.name.clone(), own_member(ctx)?);
+    record_formats(&mut members, &ctx.view.snapshot);
 
     // If an earlier `topology` was deleted, continue from its lease. Epochs and `history` nodes must be unique.
     let epoch = ctx.lease_node().map_or(1, |lease| lease.record.epoch + 1);

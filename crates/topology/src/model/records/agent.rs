@@ -33,8 +33,7 @@ pub struct AgentRecord {
     pub instance: String,
     /// The program's version.
     pub agent_version: String,
-    /// The records that the agent understands: [`Self::FORMAT`], or 0 up to version 0.3.0.
-    #[serde(default)]
+    /// The records and the protocol that the agent understands ([`crate::model::format`]).
     pub format: u32,
     /// When this was observed.
     pub at: Wall,
@@ -130,9 +129,6 @@ pub struct AgentRecord {
 }
 
 impl AgentRecord {
-    /// An agent of this format understands [`Self::idle`] and abbreviated GTID sets.
-    pub const FORMAT: u32 = 1;
-
     /// Returns the time after which the next record is due.
     #[must_use]
     pub fn next_due_after(&self) -> Duration {

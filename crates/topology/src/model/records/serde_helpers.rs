@@ -2,8 +2,8 @@
 
 use serde::Deserialize;
 
-pub(super) fn is_zero(number: &u64) -> bool {
-    *number == 0
+pub(super) fn is_zero<N: Copy + Into<u64>>(number: &N) -> bool {
+    (*number).into() == 0
 }
 
 pub(super) fn is_false(flag: &bool) -> bool {

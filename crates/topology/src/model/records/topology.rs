@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::durability::{Durability, DurabilityMode};
-use super::serde_helpers::{counter, is_false};
+use super::serde_helpers::{counter, is_false, is_zero};
 use super::verification::Verification;
 use crate::model::gtid::GtidSet;
 use crate::model::link::{ForgottenGtids, Link};
@@ -244,6 +244,9 @@ pub struct Member {
     /// It runs in a container. Hints need to know this while its agent is absent.
     #[serde(default, skip_serializing_if = "is_false")]
     pub container: bool,
+    /// The [format](crate::model::format) that its agent last reported. 0 if that is unknown or too old.
+    #[serde(rename = "agent_format", default, skip_serializing_if = "is_zero")]
+    pub format: u32,
     /// The fields of other releases.
     #[serde(flatten)]
     pub unknown: UnknownFields,

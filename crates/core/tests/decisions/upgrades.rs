@@ -1,0 +1,100 @@
+//! Agents of different releases in one cluster (`docs/internals/upgrades.md`).
+
+use fixtures::reports::status;
+use fixtures::world::{T, World, primary, write};
+use mysql_ha_core::model::action::{Op, Path, Record};
+use mysql_ha_core::model::format::{self, CURRENT, OLDEST};
+use mysql_ha_core::model::records::Topology;
+use mysql_ha_core::model::snapshot::{TooOld, UnreadableAgent};
+use mysql_ha_core::model::time::Wall;
+use mysql_ha_core::readiness::Ages;
+
+fn set_format(world: &mut World, name: &str, format: u32) {
+    world.view.snapshot.agents.get_mut(name).unwrap().record.format = format;
+}
+
+fn stop_agent(world: &mut World, name: &str) {
+    world.view.snapshot.agents.remove(name);
+}
+
+fn make_too_old(world: &mut World, name: &str) {
+    stop_agent(world, name);
+    let agent = UnreadableAgent::TooOld(TooOld {
+        release: "0.3.0".into(),
+        version: 1,
+    });
+    world.view.snapshot.unreadable_agents.insert(name.into(), agent);
+}
+
+fn is_open(world: &World) -> bool {
+    format::is_understood(&world.view.snapshot, CURRENT)
+}
+
+fn written_topology(ops: &[Op]) -> Option<&Topology> {
+    ops.iter().find_map(|op| match op {
+        Op::Set(Path::Topology, Record::Topology(topology), _) => Some(&**topology),
+        _ => None,
+    })
+}
+
+/// Lets the primary update `topology`.
+fn record_members(world: &mut World) {
+    let decision = world.step();
+    *world.topology() = written_topology(&write(&decision).ops).unwrap().clone();
+}
+
+#[test]
+fn the_gate_opens_with_the_last_upgraded_agent() {
+    let mut world = primary().with(|w| set_format(w, "db3", OLDEST));
+    assert!(!is_open(&world));
+    assert!(format::is_understood(&world.view.snapshot, OLDEST));
+
+    set_format(&mut world, "db3", CURRENT);
+    assert!(is_open(&world));
+    set_format(&mut world, "db3", CURRENT + 1);
+    assert!(is_open(&world));
+}
+
+#[test]
+fn an_agent_that_is_down_counts_with_its_recorded_format() {
+    let mut world = primary().with(|w| set_format(w, "db3", OLDEST));
+    record_members(&mut world);
+    assert!(!is_open(&world.clone().with(|w| stop_agent(w, "db3"))));
+
+    set_format(&mut world, "db3", CURRENT);
+    record_members(&mut world);
+    stop_agent(&mut world, "db3");
+    assert!(is_open(&world));
+
+    // An agent of 0.4.0 erases the field.
+    world.topology().members.get_mut("db3").unwrap().format = 0;
+    assert!(!is_open(&world));
+}
+
+#[test]
+fn an_agent_that_is_too_old_closes_the_gate_until_it_is_upgraded() {
+    let mut world = primary().with(|w| make_too_old(w, "db3"));
+    assert!(!format::is_understood(&world.view.snapshot, OLDEST));
+
+    record_members(&mut world);
+    world.view.snapshot.unreadable_agents.clear();
+    assert!(!format::is_understood(&world.view.snapshot, OLDEST));
+
+    let has_admitted = |name| format::has_admitted(&world.view.snapshot, name);
+    assert_eq!(["db2", "db3", "db4"].map(has_admitted), [true, false, false]);
+}
+
+#[test]
+fn status_names_the_release_to_pass_through() {
+    let world = primary().with(|w| make_too_old(w, "db3"));
+    let ages = Ages {
+        now: Wall::default(),
+        between: |_, _| None,
+        fresh_within: T,
+    };
+
+    let problems = status("orders", &world.view.snapshot, &ages).problems;
+    let shown = problems[0].to_string();
+    assert!(shown.starts_with("db3: the agent is too old (0.3.0)"), "{shown}");
+    assert!(shown.ends_with("to 0.4.0 first"), "{shown}");
+}

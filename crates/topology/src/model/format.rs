@@ -1,0 +1,78 @@
+//! Which releases work together, and which behaviour they all understand (`docs/internals/upgrades.md`).
+//!
+//! An agent publishes its *format*, a number that grows when a release changes the records or the protocol.
+
+use super::message::Message;
+use super::snapshot::{ClusterSnapshot, TooOld, UnreadableAgent};
+
+/// The format of this release.
+pub const CURRENT: u32 = 2;
+
+/// The oldest format beside which this release runs.
+pub const OLDEST: u32 = 1;
+
+/// The first release that had [`OLDEST`].
+pub const OLDEST_RELEASE: &str = "0.4.0";
+
+/// Agents expand the GTID sets that are stored relative to `gtid_base`.
+pub const GTID_BASE: u32 = 1;
+
+/// Returns whether every agent of the cluster has `format` or a later one. New behaviour waits for this gate.
+///
+/// An agent that is down counts with the format that `topology` has recorded for it. If there is none, or a record
+/// cannot be read, the gate stays closed.
+#[must_use]
+pub fn is_understood(snapshot: &ClusterSnapshot, format: u32) -> bool {
+    let Some(topology) = snapshot.topology.record() else {
+        return false;
+    };
+    if !snapshot.unreadable_agents.is_empty() {
+        return false;
+    }
+
+    let running = snapshot.agents.values().map(|agent| agent.record.format);
+    let down = topology
+        .members
+        .iter()
+        .filter(|(name, _)| !snapshot.agents.contains_key(*name))
+        .map(|(_, member)| member.format);
+    running.chain(down).all(|theirs| theirs >= format)
+}
+
+/// Describes the problem with an `agent` that is too old. `subject` begins the sentence.
+#[must_use]
+pub fn describe(subject: &str, agent: &TooOld) -> Message {
+    Message::new(format!("{subject} is too old ({}) for this release", agent.release)).with_hint(format!(
+        "upgrade every agent that is older than {OLDEST_RELEASE} to {OLDEST_RELEASE} first"
+    ))
+}
+
+/// Returns the agents of the cluster that are too old, with their names.
+pub fn too_old_agents(snapshot: &ClusterSnapshot) -> impl Iterator<Item = (&String, &TooOld)> {
+    snapshot.unreadable_agents.iter().filter_map(|(name, why)| match why {
+        UnreadableAgent::TooOld(agent) => Some((name, agent)),
+        UnreadableAgent::Invalid(_) => None,
+    })
+}
+
+/// Describes an agent of the cluster that is too old, if there is one.
+#[must_use]
+pub fn describe_too_old(snapshot: &ClusterSnapshot) -> Option<Message> {
+    let (name, agent) = too_old_agents(snapshot).next()?;
+    let subject = match snapshot.topology.record() {
+        Some(topology) => format!("the agent on {name} of cluster {}", topology.cluster),
+        None => format!("the agent on {name}"),
+    };
+    Some(describe(&subject, agent))
+}
+
+/// Returns whether the cluster has already had a supported agent on member `name`. That agent may restart beside one
+/// that is too old, because a stray old host must not cost the cluster its agents.
+#[must_use]
+pub fn has_admitted(snapshot: &ClusterSnapshot, name: &str) -> bool {
+    let member = snapshot
+        .topology
+        .record()
+        .and_then(|topology| topology.members.get(name));
+    member.is_some_and(|member| member.format >= OLDEST)
+}
