@@ -109,8 +109,8 @@ fn open_lease_file(path: &Path, node: &NodeConfig) -> Option<LeaseFile> {
         return None;
     }
 
-    match LeaseFile::open(path, &node.boot_id, &node.instance) {
-        Ok(file) => Some(file.with_budget(node.fencing_budget)),
+    match LeaseFile::open(path, &node.boot_id, &node.instance, node.fencing_budget) {
+        Ok(file) => Some(file),
         Err(error) => {
             warn!(event = "lease_file", %error, "cannot open the lease file; an agent restart will fence the server");
             None
@@ -174,7 +174,7 @@ mod tests {
             (inherited_lease(&path, "boot"), predecessor(&path, "boot")),
             (None, None)
         );
-        let mut file = LeaseFile::open(&path, "boot", "one").unwrap();
+        let mut file = LeaseFile::open(&path, "boot", "one", Duration::from_secs(1)).unwrap();
         let until = now() + std::time::Duration::from_secs(60);
         file.write(Some(until)).unwrap();
         assert_eq!(inherited_lease(&path, "boot").map(|lease| lease.until), Some(until));

@@ -477,12 +477,13 @@ mod tests {
     fn agent(name: &str, address: &str, boot_id: &str, home: &str, uuid: &str) -> AgentRecord {
         let json = serde_json::json!({
             "name": name, "address": address, "boot_id": boot_id, "home": home, "instance": "i", "agent_version": "0",
-            "format": 1,
+            "format": 1, "intervals": {"renew_ms": 1000, "heartbeat_ms": 1000},
             "proposes": {"durability": "async", "sync_replicas": 1}, "replication_user": "repl",
             "limits": {"cooldown_ms": 60_000, "max_lag_ms": 30_000},
             "at": "2026-11-30T10:00:00.000Z", "priority": 100, "role": "replica", "row": "SteadyReplica",
             "reason": "following", "detail": "",
             "server": {"server_uuid": uuid, "server_id": 1, "version": "9.7.0", "healthy": true, "writable": false,
+                "read_only": false, "freshness": "caught_up",
                        "replicas": [], "acknowledges": false, "acknowledging": false, "incarnation": "boot",
                        "executed": "", "retrieved": ""},
         });

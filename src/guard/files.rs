@@ -86,7 +86,7 @@ impl Files {
         if let Ok(Some(state)) = reading
             && state.boot_id == self.boot_id
         {
-            self.budget = state.budget.unwrap_or(self.budget);
+            self.budget = state.budget;
             self.lease = Some(Lease {
                 until: state.until,
                 instance: state.instance,
@@ -134,12 +134,11 @@ impl Files {
         let Ok(Some(state)) = self.reader.clone().read(&self.lease_path) else {
             return false;
         };
-        state.boot_id == self.boot_id && state.fence_at(self.budget).is_some_and(|fence_at| now < fence_at)
+        state.boot_id == self.boot_id && state.fence_at().is_some_and(|fence_at| now < fence_at)
     }
 
     /// Completes when the lease file shows no more than the budget of the lease left.
     pub fn fence_due(&self) -> impl Future<Output = ()> + use<> {
-        let budget = self.budget;
         let mut reader = self.reader.clone();
         let path = self.lease_path.clone();
         let boot_id = self.boot_id.clone();
@@ -147,7 +146,7 @@ impl Files {
         async move {
             loop {
                 let remaining = match reader.read(&path) {
-                    Ok(Some(state)) if state.boot_id == boot_id => match state.fence_at(budget) {
+                    Ok(Some(state)) if state.boot_id == boot_id => match state.fence_at() {
                         Some(fence_at) => fence_at.until(clock::now()),
                         // The agent has no lease.
                         None => Duration::ZERO,
@@ -245,7 +244,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut files = files(dir.path());
         assert_eq!(files.lease(), None);
-        let mut file = LeaseFile::open(&files.lease_path, BOOT, "agent").unwrap();
+        let mut file = LeaseFile::open(&files.lease_path, BOOT, "agent", Duration::from_secs(1)).unwrap();
         assert_eq!(files.lease(), None, "the file is open but unwritten");
         file.write(Some(Moment(7))).unwrap();
         let granted = files.lease();
@@ -275,7 +274,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut files = files(dir.path());
         let other_boot = "22222222-2222-2222-2222-222222222222";
-        LeaseFile::open(&files.lease_path, other_boot, "agent")
+        LeaseFile::open(&files.lease_path, other_boot, "agent", Duration::from_secs(1))
             .unwrap()
             .write(Some(Moment(7)))
             .unwrap();

@@ -94,6 +94,7 @@ mod tests {
             &LeaseFile::path_in(&run_dir, "orders", "db1"),
             &clock::boot_id().unwrap(),
             "i",
+            Duration::from_secs(1),
         )
         .unwrap();
         lease.write(Some(clock::now() + Duration::from_secs(60))).unwrap();

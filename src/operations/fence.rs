@@ -267,7 +267,7 @@ mod tests {
         });
         let agent: AgentRecord = serde_json::from_value(serde_json::json!({
             "name": "db2", "address": "", "boot_id": "", "instance": "", "agent_version": "", "at": "", "priority": 100,
-            "format": 1,
+            "format": 1, "intervals": {"renew_ms": 1000, "heartbeat_ms": 1000},
             "proposes": {"durability": "async", "sync_replicas": 1}, "replication_user": "repl",
             "limits": {"cooldown_ms": 60_000, "max_lag_ms": 30_000},
             "mode": mode, "role": "replica", "row": "", "reason": "following", "detail": "",

@@ -116,7 +116,7 @@ mod tests {
                 sequence: 1,
                 until,
                 pid: 1,
-                budget: None,
+                budget: Duration::from_secs(1),
                 boot_id,
                 instance: "i".into(),
             }

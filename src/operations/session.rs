@@ -310,7 +310,7 @@ pub(crate) fn status_of(
         now: clock::now(),
     };
 
-    let cooldown = readiness::estimate_cooldown(&ctx, ages, newest);
+    let cooldown = readiness::estimate_cooldown(&ctx, ages);
     Status::of(&ctx, ages, newest, cooldown)
 }
 

@@ -30,12 +30,13 @@ pub(crate) fn switched(reason: &str) -> ClusterSnapshot {
     let agent = |name: &str, reason: &str| {
         let json = serde_json::json!({
             "name": name, "address": "10.0.0.1:3306", "boot_id": "b", "instance": "i", "agent_version": "0", "at": at(10),
-            "format": 1,
+            "format": 1, "intervals": {"renew_ms": 1000, "heartbeat_ms": 1000},
             "proposes": {"durability": "async", "sync_replicas": 1}, "replication_user": "repl",
             "limits": {"cooldown_ms": 60_000, "max_lag_ms": 30_000},
             "priority": 100, "role": "replica", "row": "ChangeSource",
             "reason": reason, "detail": "changing the source to db2",
             "server": {"server_uuid": name, "server_id": 1, "version": "9.7.0", "healthy": true, "writable": false,
+                "read_only": false, "freshness": "caught_up",
                        "replicas": [], "acknowledges": false, "acknowledging": false, "incarnation": "boot",
                        "executed": up_to(6), "retrieved": up_to(9)},
         });

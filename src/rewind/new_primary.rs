@@ -114,12 +114,8 @@ async fn check_expected_failover(config: &Config, tree: &Tree, no_rewind: NoRewi
         view: &view,
         now: clock::now(),
     };
-    let history = match timeout(FINAL_CHECK_TIME, tree.writer.history(1)).await {
-        Ok(Ok(history)) => history,
-        _ => Vec::new(),
-    };
 
-    let forecast = readiness::forecast_after_crash(&ctx, &session::ages(config), history.last());
+    let forecast = readiness::forecast_after_crash(&ctx, &session::ages(config));
     successor::expect_failover(no_rewind, &forecast)
 }
 

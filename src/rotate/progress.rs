@@ -126,11 +126,6 @@ fn participating_agent<'a>(cluster: &'a ClusterSnapshot, name: &str) -> Result<&
         return Err(down());
     }
 
-    if agent.fingerprints.is_empty() {
-        return Err(
-            Message::new(format!("the agent on {name} is too old")).with_hint("upgrade and restart it and its guard")
-        );
-    }
     if agent.mode == Mode::Observe {
         return Err(
             Message::new(format!("{name} cannot change its replication channel")).with_hint("leave observe mode first")

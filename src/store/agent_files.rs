@@ -46,12 +46,8 @@ impl AgentFiles {
             filtered: open_file(config, files::filtered(config), warn_not_written),
         };
 
-        // Import the files of 0.2.0 if `agent.json` is missing or older than they are.
-        let is_stale = import::is_newer_than(config, files::agent_state(config).path());
-        let mut state = match files.state.get() {
-            Some(state) if !is_stale => state,
-            _ => import::read(config, boot_id, now),
-        };
+        // Without `agent.json`, the state may be in the files of 0.2.0.
+        let mut state = files.state.get().unwrap_or_else(|| import::read(config, boot_id, now));
         state.enter_boot(boot_id, now);
         files.state.set(Some(state));
 

@@ -1,6 +1,4 @@
-//! Reads the files that 0.2.0 had instead of `agent.json`. Delete this module when upgrades from 0.2.0 end.
-
-use std::path::Path;
+//! Reads the files that 0.2.0 had instead of `agent.json`. Stored data of any age must open, so this stays.
 
 use super::error::StoreError;
 use super::file::{RawFile, StateFile};
@@ -64,16 +62,6 @@ fn read_text(config: &Config, name: &str) -> Option<String> {
     file(config, name)
         .if_unreadable(|| Some(String::new()), "not importing it")
         .read()
-}
-
-/// Returns whether 0.2.0 has run since `agent.json` was written, as after a downgrade. It always writes `holdings`.
-pub(super) fn is_newer_than(config: &Config, agent_state: &Path) -> bool {
-    let modified = |path: &Path| path.metadata().and_then(|metadata| metadata.modified()).ok();
-
-    let Some(old_file_time) = modified(file(config, "holdings").path()) else {
-        return false;
-    };
-    modified(agent_state).is_some_and(|agent_state_time| old_file_time > agent_state_time)
 }
 
 /// Removes the old files, and returns the failures.

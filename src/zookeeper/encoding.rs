@@ -44,8 +44,8 @@ pub(super) fn encode_abbreviated(record: &Record, base: &GtidBase) -> Vec<u8> {
 
 /// Returns the stored form of a `topology` in the mode `standby`, or `None` for any other record.
 ///
-/// Format 1 has no such mode, and a 0.3.0 agent, router or client rejects it. They expect `lossless` and `degraded`.
-/// Our readers derive the mode from `link.standby`.
+/// Format 1 has no such mode, and documents `lossless` and `degraded` instead. Our readers derive the mode from
+/// `link.standby`.
 fn stored_standby(record: &Record) -> Option<Record> {
     let Record::Topology(topology) = record else {
         return None;
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_is_stored_as_0_3_0_expects() {
+    fn a_standby_is_stored_as_lossless_and_degraded() {
         let mut topology = tree().topology(TOPOLOGY.as_bytes()).unwrap();
         topology.link = Some(Link::new("id".into(), Remote::Removed, 1, true));
         topology.durability.stand_by();

@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
+use std::time::Duration;
 
 const FILE: &str = "cluster: c
 name: db1
@@ -166,7 +167,7 @@ fn status_without_zookeeper_shows_the_lease_file() {
         sequence: 1,
         until: Some(clock::now() + std::time::Duration::from_mins(10)),
         pid: 1,
-        budget: None,
+        budget: Duration::from_secs(1),
         boot_id: clock::boot_id().expect("the boot id is readable"),
         instance: "agent".into(),
     };
@@ -286,7 +287,12 @@ fn reports_a_read_only_state_dir() {
     assert!(can_mount, "this test needs root, to create a mount namespace");
     let (folder, file) = folder(&FILE.replace("lossless", "lossless, mode: observe"));
     let boot_id = clock::boot_id().expect("the boot id is readable");
-    let lease = LeaseFile::open(&LeaseFile::path_in(folder.path(), "c", "db1"), &boot_id, "agent");
+    let lease = LeaseFile::open(
+        &LeaseFile::path_in(folder.path(), "c", "db1"),
+        &boot_id,
+        "agent",
+        Duration::from_secs(1),
+    );
     let until = clock::now() + std::time::Duration::from_mins(10);
     lease
         .and_then(|mut lease| lease.write(Some(until)))

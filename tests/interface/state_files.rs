@@ -352,7 +352,7 @@ fn block(lease: &Path) {
 fn the_guard_sees_a_shortened_lease_although_the_file_cannot_be_recreated() {
     let directory = tempfile::tempdir().unwrap();
     let mut guard = Files::new(&configuration(directory.path()), "boot");
-    let mut agent = LeaseFile::open(&guard.lease_path, "boot", "agent").unwrap();
+    let mut agent = LeaseFile::open(&guard.lease_path, "boot", "agent", Duration::from_secs(1)).unwrap();
     agent.write(Some(Moment(3600))).unwrap();
     assert_eq!(guard.lease().unwrap().until, Some(Moment(3600)));
     block(&guard.lease_path);
@@ -367,7 +367,7 @@ fn the_guard_sees_a_shortened_lease_although_the_file_cannot_be_recreated() {
 async fn a_failed_write_of_a_released_lease_is_retried() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("lease");
-    let file = LeaseFile::open(&path, "boot", "agent").unwrap();
+    let file = LeaseFile::open(&path, "boot", "agent", Duration::from_secs(1)).unwrap();
     let ((leases, lease), (forward, mut forwarded)) = (watch::channel(None::<LocalLease>), watch::channel(None));
     tokio::spawn(mirror(lease, watch::channel(None).1, Some(file), forward));
     block(&path);

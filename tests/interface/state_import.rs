@@ -146,14 +146,3 @@ proptest! {
         prop_assert_eq!(&process(&config, async |_| ()), &new);
     }
 }
-
-#[test]
-fn state_from_after_a_downgrade_replaces_the_record() {
-    let directory = tempfile::tempdir().unwrap();
-    let config = configuration(directory.path());
-    process(&config, async |files| assert!(files.state.stored().await));
-    let record = fs::File::open(directory.path().join("agent.json")).unwrap();
-    record.set_modified(std::time::SystemTime::now() - LONG).unwrap();
-    fs::write(directory.path().join("holdings"), format!("2 {UUID} {UUID}:1-9")).unwrap();
-    assert_eq!(process(&config, async |_| ()).high_water.losses(), 2);
-}

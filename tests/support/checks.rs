@@ -77,8 +77,7 @@ pub async fn assert_nothing_lost(cluster: &Cluster, written: &Written) {
 /// Waits for the primary's next heartbeat, which leaves half a second without one. A heartbeat that is in flight when
 /// the server dies may become an errant transaction.
 pub async fn next_heartbeat(host: &Host) {
-    // An agent of 0.3.0 writes another row.
-    const SEQUENCE: &str = "SELECT BIT_XOR(sequence) FROM mysql_ha.heartbeat";
+    const SEQUENCE: &str = "SELECT MAX(sequence) FROM mysql_ha.heartbeat WHERE server_uuid = 'primary'";
     let before: Option<u64> = host.value(SEQUENCE).await;
 
     let what = format!("a heartbeat is committed on {}", host.name);

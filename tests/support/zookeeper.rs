@@ -16,7 +16,7 @@ use mysql_ha_core::model::format;
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{
-    AgentRecord, Durability, DurabilityMode, DurabilitySettings, Lease, Limits, Master, Role, Topology,
+    AgentRecord, Durability, DurabilityMode, DurabilitySettings, Intervals, Lease, Limits, Master, Role, Topology,
 };
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::model::time::{Moment, Wall};
@@ -383,7 +383,10 @@ pub fn record(name: &str, instance: &str) -> AgentRecord {
             cooldown_ms: 60_000,
             max_lag_ms: 30_000,
         },
-        intervals: Default::default(),
+        intervals: Intervals {
+            renew_ms: 1000,
+            heartbeat_ms: 1000,
+        },
         replication_user: "repl".into(),
         manually_fenced: false,
         tags: Default::default(),

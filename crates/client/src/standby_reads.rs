@@ -334,6 +334,7 @@ mod tests {
         ] {
             let server = json!({
                 "server_uuid": "uuid", "server_id": 1, "version": "", "healthy": true, "writable": false,
+                "read_only": false, "freshness": "caught_up",
                 "executed": "", "retrieved": "", "replicas": [], "acknowledges": false, "acknowledging": false,
                 "incarnation": "", "errant": errant,
                 "source": {"address": "", "user": "", "io_running": io_running, "sql_running": true},

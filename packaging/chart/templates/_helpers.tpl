@@ -110,13 +110,13 @@ envFrom:
   {{- end }}
 {{- end }}
 
-{{/* The spec of a volume claim. `className` is the former name of `storageClass`. Usage: include "claim" (list $ STORAGE) */}}
+{{/* The spec of a volume claim. Usage: include "claim" (list $ STORAGE) */}}
 {{- define "claim" -}}
 {{- $storage := last . }}
 {{- $global := (first .).Values.global -}}
 accessModes: [ReadWriteOnce]
 resources: {requests: {storage: {{ quote $storage.size }}}}
-{{- with coalesce $storage.storageClass $storage.className $global.defaultStorageClass $global.storageClass }}
+{{- with coalesce $storage.storageClass $global.defaultStorageClass $global.storageClass }}
 storageClassName: {{ eq . "-" | ternary "" . | quote }}
 {{- end }}
 {{- end }}

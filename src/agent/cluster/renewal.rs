@@ -393,7 +393,7 @@ mod tests {
     async fn lease_is_written_to_the_file_before_it_is_used() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("lease");
-        let file = LeaseFile::open(&path, "boot", "agent").unwrap();
+        let file = LeaseFile::open(&path, "boot", "agent", std::time::Duration::from_secs(1)).unwrap();
         let (leases, receiver) = watch::channel(None);
         let (forward, mut forwarded) = watch::channel(None);
         tokio::spawn(mirror(receiver, watch::channel(None).1, Some(file), forward));
@@ -415,7 +415,7 @@ mod tests {
     async fn lease_file_holds_the_later_of_lease_and_failsafe_deadline() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("lease");
-        let file = LeaseFile::open(&path, "boot", "agent").unwrap();
+        let file = LeaseFile::open(&path, "boot", "agent", std::time::Duration::from_secs(1)).unwrap();
         let (leases, receiver) = watch::channel(None);
         let (acknowledgements, acknowledged) = watch::channel(None);
         let (forward, mut forwarded) = watch::channel(None);
@@ -447,7 +447,7 @@ mod tests {
     async fn unwritable_lease_file_does_not_block() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("run/lease");
-        let file = LeaseFile::open(&path, "boot", "agent").unwrap();
+        let file = LeaseFile::open(&path, "boot", "agent", std::time::Duration::from_secs(1)).unwrap();
         std::fs::remove_dir_all(dir.path().join("run")).unwrap();
         std::fs::write(dir.path().join("run"), "in the way").unwrap();
         let (leases, receiver) = watch::channel(None);

@@ -116,12 +116,13 @@ impl Host {
     fn with_agent(mut self, name: &str, uuid: &str) -> Self {
         let record = json!({
             "name": name, "address": format!("{name}:3306"), "boot_id": "b", "instance": "i", "agent_version": "0",
-            "format": 1,
+            "format": 1, "intervals": {"renew_ms": 1000, "heartbeat_ms": 1000},
             "proposes": {"durability": "async", "sync_replicas": 1}, "replication_user": "repl",
             "limits": {"cooldown_ms": 60_000, "max_lag_ms": 30_000},
             "at": at(0), "priority": 100, "role": "replica", "row": "SteadyReplica",
             "reason": "following", "detail": "",
             "server": {"server_uuid": uuid, "server_id": 7, "version": "9.7.0", "healthy": true,
+                "read_only": false, "freshness": "caught_up",
                        "replicas": [], "acknowledges": false, "acknowledging": false, "incarnation": "boot",
                        "writable": name == "db1", "executed": "", "retrieved": ""},
         });

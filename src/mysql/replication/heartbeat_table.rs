@@ -8,7 +8,7 @@
 //! | `primary` | The last heartbeat. `name` has the primary's name and UUID. |
 //! | `event-1` and up | The disabled scheduled events (`actions::events`). |
 //!
-//! A [`marker`] leaves no row behind. Agents of 0.3.0 key their heartbeats by UUID, and those rows are still read.
+//! A [`marker`] leaves no row behind. A table from before 0.4.0 has heartbeats keyed by UUID, which are read too.
 //!
 //! A server can still lack the whole table, or be at a position before the rows were inserted. Only its applier can
 //! tell which rows the next transaction expects, so [`resolve`] acts on the applier's error.

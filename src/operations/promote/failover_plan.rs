@@ -167,7 +167,7 @@ mod tests {
         let lease = serde_json::json!({"name": "db1", "epoch": 2, "sequence": 7, "ttl_ms": 10_000, "opened": true});
         let agent = serde_json::json!({
             "name": "db1", "address": "10.0.0.1:3306", "boot_id": "b", "instance": "i", "agent_version": "0", "at": at(10),
-            "format": 1,
+            "format": 1, "intervals": {"renew_ms": 1000, "heartbeat_ms": 1000},
             "proposes": {"durability": "async", "sync_replicas": 1}, "replication_user": "repl",
             "limits": {"cooldown_ms": 60_000, "max_lag_ms": 30_000},
             "priority": 100, "role": "primary", "row": "SteadyPrimary",

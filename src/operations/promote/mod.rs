@@ -254,7 +254,7 @@ async fn dry_run_report(config: &Config, node: &NodeConfig, tree: &Tree, plan: &
     let ages = session::ages(config);
     let history = tree.writer.history(HISTORY).await.unwrap_or_default();
 
-    let cooldown = readiness::estimate_cooldown(&ctx, &ages, history.last());
+    let cooldown = readiness::estimate_cooldown(&ctx, &ages);
     let lease_left = failover_plan::silent_lease(&snapshot, &ages);
     let expects_switchover = !plan.after_loss && lease_left.is_none();
     let mut report = DryRunReport {

@@ -28,7 +28,7 @@ use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::recovery::gate::{self, Inspection, Refusal};
 use mysql_ha_core::report::status::LinkStatus;
 use mysql_ha_core::standby::follow::{self, Data, Sides};
-use mysql_ha_core::standby::{trust, upstream, versions};
+use mysql_ha_core::standby::{trust, upstream};
 
 /// How long the agents may make no progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(45);
@@ -264,7 +264,6 @@ fn standby_link(
         && let Some(source_side) = cluster_view.and_then(|view| view.counterpart(own_side))
     {
         let mut link = Link::new(source_side.id.clone(), remote, source_side.generation, true);
-        link.remote_outdated = own_side.remote_outdated;
         link.unknown = own_side.unknown.clone();
         return Ok(link);
     }
@@ -377,10 +376,6 @@ fn check_both_sites(own: &ClusterSnapshot, source_cluster: Option<&ClusterSnapsh
 
 /// Fails unless every member has an agent that will honour a link.
 fn check_agents(cluster: &ClusterSnapshot) -> Result<(), Message> {
-    if let Some(why) = versions::outdated_agent(cluster) {
-        return Err(why);
-    }
-
     let topology = findings::topology(cluster)?;
     for name in topology.members.keys() {
         let host = format!("{name} of cluster {}", topology.cluster);
@@ -408,7 +403,6 @@ fn with_standby(config: &Config, topology: &Topology, link: &Link) -> Result<Top
         && existing.id == link.id
     {
         active_side.generation = existing.generation;
-        active_side.remote_outdated = existing.remote_outdated;
         active_side.unknown = existing.unknown.clone();
     }
 

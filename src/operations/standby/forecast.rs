@@ -11,7 +11,7 @@ use mysql_ha_core::findings;
 use mysql_ha_core::model::link::Remote;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
-use mysql_ha_core::standby::{forced, trust, versions};
+use mysql_ha_core::standby::{forced, trust};
 
 /// Reads the standby leader's server, and describes the loss if it took over from `remote`. The reading is newer than
 /// `snapshot`, so a member that replicates from the standby leader cannot seem to be ahead.
@@ -38,12 +38,6 @@ pub(super) async fn describe(
         .channel
         .as_ref()
         .filter(|channel| !unapplied.is_empty() && !channel.sql_running && !channel.sql_error.is_empty());
-
-    if let Some(channel) = failed_channel
-        && versions::is_outdated(&agent.agent_version)
-    {
-        return Err(refused(versions::describe_blocked(leader, &channel.sql_error)));
-    }
 
     let (kept, last) = match failed_channel {
         Some(_) => ("applied", standby::last_applied(&mut server.conn).await),

@@ -23,7 +23,7 @@ use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{Progress, SwitchoverRequest, Topology};
 use mysql_ha_core::model::remote::RemoteView;
 use mysql_ha_core::report::status::LinkStatus;
-use mysql_ha_core::standby::{follow, report, trust, versions};
+use mysql_ha_core::standby::{follow, report, trust};
 
 /// How long a server of a lost site gets to answer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -50,11 +50,6 @@ pub(crate) async fn switchover(
     let (leader, topology) = primary_and_topology(&tree)?;
     let remote = &link.remote;
     let started = clock::now();
-
-    // Older agents would not refuse.
-    if let Some(why) = versions::outdated_agent(&tree.now()) {
-        return Err(refused(why));
-    }
 
     if dry_run {
         if let Some(status) = LinkStatus::of(&tree.now())
@@ -164,9 +159,6 @@ pub(crate) async fn promote(
 ) -> Result<String, SubcommandError> {
     let (mut tree, link) = open_standby(config).await?;
     let servers = check_source_is_read_only(config, &link).await?;
-    if let Some(warning) = versions::warning(&link) {
-        reporter.note(&warning.context("warning").to_string());
-    }
 
     let abandons_clone = link.seed.is_some() && options.allow_data_loss && !options.dry_run;
     if abandons_clone {
@@ -350,7 +342,7 @@ fn check_answer(request: &SwitchoverRequest, answer: Answer) -> Result<(), Subco
             let outcome = format!("rolled back, and {from} stays the primary");
             Err(SubcommandError::new(Exit::No, result.detail.context(outcome)))
         }
-        Progress::Refused | Progress::Released => Err(refused(versions::with_safe_hints(from, result.detail))),
+        Progress::Refused | Progress::Released => Err(refused(result.detail)),
     }
 }
 

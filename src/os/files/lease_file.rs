@@ -9,7 +9,7 @@
 //! | 8 | 8 | sequence, counts writes |
 //! | 16 | 8 | lease expiry or failsafe deadline, in nanoseconds on `CLOCK_BOOTTIME`; 0 for no lease |
 //! | 24 | 4 | pid of the agent |
-//! | 28 | 4 | the agent's `fencing.budget` in milliseconds; 0 in 0.2.0 |
+//! | 28 | 4 | the agent's `fencing.budget` in milliseconds |
 //! | 32 | 36 | boot id, since the deadline is meaningless in another boot |
 //! | 68 | 36 | instance id of the agent |
 //! | 104 | 8 | FNV-1a checksum of the preceding bytes |
@@ -59,8 +59,8 @@ pub struct LeaseState {
     /// When the server must be read-only; none while no lease is held.
     pub until: Option<Moment>,
     pub pid: u32,
-    /// How long before `until` the agent starts to fence. `None` if the agent did not record it.
-    pub budget: Option<Duration>,
+    /// How long before `until` the agent starts to fence.
+    pub budget: Duration,
     /// The boot that `until` refers to.
     pub boot_id: String,
     pub instance: String,
@@ -76,16 +76,15 @@ impl LeaseState {
         Some(deadline.until(now))
     }
 
-    /// Returns when fencing starts, if there is a lease. `budget` applies unless the file has one.
-    pub fn fence_at(&self, budget: Duration) -> Option<Moment> {
-        Some(self.until? - self.budget.unwrap_or(budget))
+    /// Returns when fencing starts, if there is a lease.
+    pub fn fence_at(&self) -> Option<Moment> {
+        Some(self.until? - self.budget)
     }
 
     /// Returns the file's content, including its checksum.
     pub fn encode(&self) -> [u8; SIZE] {
         let deadline = self.until.map_or(0, |moment| moment.0);
-        let budget = self.budget.unwrap_or(Duration::ZERO);
-        let budget_ms = u32::try_from(budget.as_millis()).unwrap_or(u32::MAX);
+        let budget_ms = u32::try_from(self.budget.as_millis()).unwrap_or(u32::MAX);
 
         let mut bytes = [0; SIZE];
         bytes[..MAGIC.len()].copy_from_slice(MAGIC);
@@ -118,16 +117,12 @@ impl LeaseState {
             0 => None,
             nanos => Some(Moment(nanos)),
         };
-        let budget = match get_number(&bytes[BUDGET]) {
-            0 => None,
-            millis => Some(Duration::from_millis(millis)),
-        };
 
         Ok(Self {
             sequence: get_number(&bytes[SEQUENCE]),
             until,
             pid: get_number(&bytes[PID]) as u32,
-            budget,
+            budget: Duration::from_millis(get_number(&bytes[BUDGET])),
             boot_id: get_id(&bytes[BOOT_ID]),
             instance: get_id(&bytes[INSTANCE_ID]),
         })
@@ -188,11 +183,11 @@ impl LeaseFile {
     }
 
     /// Opens or creates the file and its directory, and **keeps its content**. A predecessor's lease stays valid until
-    /// this agent takes it over or it expires. The sequence number continues.
+    /// this agent takes it over or it expires. The sequence number continues. `budget` is `fencing.budget`.
     ///
     /// # Errors
     /// The file or directory cannot be created. The agent can run without it, but the guard then sees no lease.
-    pub fn open(path: &Path, boot_id: &str, instance: &str) -> io::Result<Self> {
+    pub fn open(path: &Path, boot_id: &str, instance: &str, budget: Duration) -> io::Result<Self> {
         let file = create(path).map_err(|error| with_path(path, &error))?;
 
         let previous = read_from(&file).ok().flatten();
@@ -203,7 +198,7 @@ impl LeaseFile {
             sequence,
             until: None,
             pid: std::process::id(),
-            budget: None,
+            budget,
             boot_id: boot_id.to_owned(),
             instance: instance.to_owned(),
         };
@@ -213,13 +208,6 @@ impl LeaseFile {
             state,
             stored,
         })
-    }
-
-    /// Writes `fencing.budget` with every deadline.
-    #[must_use]
-    pub fn with_budget(mut self, budget: Duration) -> Self {
-        self.state.budget = Some(budget);
-        self
     }
 
     /// Writes the deadline by which the server must be read-only. `None` means no lease: it is read-only or dead.
@@ -375,14 +363,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = LeaseFile::path_in(&dir.path().join("run"), "orders", "db1");
         assert_eq!(read(&path).unwrap(), None);
-        let mut file = LeaseFile::open(&path, BOOT, INSTANCE).unwrap();
+        let mut file = LeaseFile::open(&path, BOOT, INSTANCE, Duration::from_secs(1)).unwrap();
         file.write(Some(Moment(7))).unwrap();
         file.write(Some(Moment(8))).unwrap();
         let expected = LeaseState {
             sequence: 2,
             until: Some(Moment(8)),
             pid: std::process::id(),
-            budget: None,
+            budget: Duration::from_secs(1),
             boot_id: BOOT.into(),
             instance: INSTANCE.into(),
         };
@@ -402,11 +390,11 @@ mod tests {
     fn opening_preserves_the_previous_lease() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("lease");
-        LeaseFile::open(&path, BOOT, INSTANCE)
+        LeaseFile::open(&path, BOOT, INSTANCE, Duration::from_secs(1))
             .unwrap()
             .write(Some(Moment(9)))
             .unwrap();
-        let mut next = LeaseFile::open(&path, BOOT, "other").unwrap();
+        let mut next = LeaseFile::open(&path, BOOT, "other", Duration::from_secs(1)).unwrap();
         assert_eq!(read(&path).unwrap().unwrap().until, Some(Moment(9)));
         next.write(None).unwrap();
         assert_eq!(read(&path).unwrap().unwrap().sequence, 2);
@@ -416,7 +404,7 @@ mod tests {
     fn deleted_or_replaced_file_is_recreated() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("run/lease");
-        let mut file = LeaseFile::open(&path, BOOT, INSTANCE).unwrap();
+        let mut file = LeaseFile::open(&path, BOOT, INSTANCE, Duration::from_secs(1)).unwrap();
         file.write(Some(Moment(7))).unwrap();
         fs::remove_dir_all(dir.path().join("run")).unwrap();
         file.write(Some(Moment(8))).unwrap();
@@ -431,7 +419,7 @@ mod tests {
     fn a_failed_write_never_leaves_a_later_deadline_in_the_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("lease");
-        let mut file = LeaseFile::open(&path, BOOT, INSTANCE).unwrap();
+        let mut file = LeaseFile::open(&path, BOOT, INSTANCE, Duration::from_secs(1)).unwrap();
         file.write(Some(Moment(7))).unwrap();
         // Writes to a read-only descriptor fail.
         file.file = File::open(&path).unwrap();
@@ -455,7 +443,7 @@ mod tests {
         #[test]
         fn torn_write_is_never_read_as_a_lease(cut in 1..SIZE, old in 1..u64::MAX, new in 1..u64::MAX) {
             let state = |sequence, until| LeaseState {
-                sequence, until: Some(Moment(until)), pid: 1, budget: None,
+                sequence, until: Some(Moment(until)), pid: 1, budget: Duration::from_secs(1),
                 boot_id: BOOT.into(), instance: INSTANCE.into(),
             };
             let (before, after) = (state(1, old).encode(), state(2, new).encode());

@@ -85,7 +85,7 @@ impl Bench {
 
     /// Opens the lease file as an agent would, with the current boot id.
     pub(crate) fn lease_file(&self) -> LeaseFile {
-        LeaseFile::open(&self.lease_path(), &boot_id(), "agent").unwrap()
+        LeaseFile::open(&self.lease_path(), &boot_id(), "agent", BUDGET).unwrap()
     }
 
     /// Reads the guard's fence report as the agent would.

@@ -25,7 +25,7 @@ const LEASE: Duration = Duration::from_secs(3);
 async fn uses_the_budget_of_the_agent() {
     let bench = Bench::managed().await;
     let budget = BUDGET / 4;
-    let mut lease = bench.lease_file().with_budget(budget);
+    let mut lease = LeaseFile::open(&bench.lease_path(), &boot_id(), "agent", budget).unwrap();
     lease.write(Some(now() + LEASE * 10)).unwrap();
     let guard = bench.guard();
     guard.wait_for_rule(GuardRule::LeaseValid).await;
@@ -195,7 +195,7 @@ async fn a_managed_server_without_a_lease_of_this_boot_is_fenced() {
     drop(guard);
     let another = "00000000-0000-0000-0000-000000000000";
     let path = bench.lease_path();
-    let mut lease = LeaseFile::open(&path, another, "agent").unwrap();
+    let mut lease = LeaseFile::open(&path, another, "agent", BUDGET).unwrap();
     lease.write(Some(now() + Duration::from_mins(10))).unwrap();
     bench
         .server
@@ -227,7 +227,7 @@ async fn lease_file_is_corrupted_and_deleted() {
 async fn agent_has_a_different_name() {
     let bench = Bench::managed().await;
     let path = bench.lease_path().with_file_name("c-renamed.lease");
-    let mut lease = LeaseFile::open(&path, &boot_id(), "agent").unwrap();
+    let mut lease = LeaseFile::open(&path, &boot_id(), "agent", BUDGET).unwrap();
     lease.write(Some(now() + Duration::from_mins(10))).unwrap();
     let guard = bench.guard();
     guard.wait_for_rule(GuardRule::LeaseValid).await;

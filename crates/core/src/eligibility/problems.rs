@@ -222,8 +222,7 @@ fn unobserved(ctx: &Context<'_>) -> Option<Message> {
     Some(format!("the agent has been unable to read the server's state for more than {seconds} s").into())
 }
 
-/// Returns why the server may lack acknowledged writes. All causes are published as [`IneligibleKind::Filters`], on
-/// which older agents act too.
+/// Returns why the server may lack acknowledged writes. All causes are published as [`IneligibleKind::Filters`].
 fn missing_data(ctx: &Context<'_>, state: &Eligibility, facts: &ServerFacts) -> Option<Message> {
     missing_rows(ctx, state).or_else(|| filtered_data(ctx, facts))
 }

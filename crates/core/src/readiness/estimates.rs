@@ -6,7 +6,7 @@ use super::members::{ExpectedVotes, automatic_candidates, is_within_max_lag, suc
 use crate::context::Context;
 use crate::eligibility::problems;
 use crate::model::backlog::Backlog;
-use crate::model::records::{AgentRecord, DurabilityMode, HistoryRecord, IneligibleKind, Topology};
+use crate::model::records::{AgentRecord, DurabilityMode, IneligibleKind, Topology};
 use crate::model::time::Wall;
 use crate::quorum;
 use crate::verification;
@@ -26,11 +26,11 @@ pub struct Ages {
 }
 
 /// Estimates the rest of `failover.cooldown`, if any, by comparing two hosts' wall clocks. This is for callers that
-/// did not see the failover. Agents use `policy::cooldown_left`. `newest` is the last `history` record, if readable.
-pub fn estimate_cooldown(ctx: &Context<'_>, ages: &Ages, newest: Option<&HistoryRecord>) -> Option<Duration> {
+/// did not see the failover. Agents use `policy::cooldown_left`.
+pub fn estimate_cooldown(ctx: &Context<'_>, ages: &Ages) -> Option<Duration> {
     let topology = &ctx.topology()?.record;
     let primary = topology.primary.as_ref()?;
-    let failed_over_at = failover_timestamp(topology, newest)?;
+    let failed_over_at = topology.failed_over_at.as_ref()?;
     let elapsed = (ages.between)(failed_over_at, &ages.now)?;
 
     // The first candidate whose cooldown ends starts the election.
@@ -42,25 +42,6 @@ pub fn estimate_cooldown(ctx: &Context<'_>, ages: &Ages, newest: Option<&History
         return None;
     }
     Some(shortest_cooldown - elapsed)
-}
-
-/// Returns when the primary got its role, or `None` if that was not by a failover.
-fn failover_timestamp<'a>(topology: &'a Topology, newest: Option<&'a HistoryRecord>) -> Option<&'a Wall> {
-    if let Some(at) = &topology.failed_over_at {
-        return Some(at);
-    }
-
-    // A 0.3.0 agent drops that field. Prefer `history` then, because a mysqld restart during a pause updates `topology`
-    // without a failover or a new epoch.
-    if let Some(record) = newest
-        && record.epoch == topology.epoch
-    {
-        let primary_changed = record.from.as_ref() != Some(&record.to);
-        let was_failover = record.cause.is_failover() && primary_changed;
-        return was_failover.then_some(&record.at);
-    }
-
-    topology.reason.is_failover().then_some(&topology.since)
 }
 
 /// Estimates how long the fastest candidate would need to catch up if the primary failed now. A slower leader yields to

@@ -27,7 +27,6 @@ use crate::context::Context;
 use crate::eligibility::policy;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
-use crate::model::records::HistoryRecord;
 use crate::model::snapshot::Node;
 use crate::model::time::{Moment, milliseconds};
 use crate::model::timing;
@@ -39,7 +38,7 @@ pub fn forecast(ctx: &Context<'_>, cooldown: Option<Duration>) -> Forecast {
 }
 
 /// Returns the [`forecast`] for the local primary after it has crashed. `prestart` waits for an expected failover.
-pub fn forecast_after_crash(ctx: &Context<'_>, ages: &Ages, newest: Option<&HistoryRecord>) -> Forecast {
+pub fn forecast_after_crash(ctx: &Context<'_>, ages: &Ages) -> Forecast {
     let is_cooldown_waived = policy::is_cooldown_waived(ctx);
 
     let mut view = ctx.view.clone();
@@ -58,7 +57,7 @@ pub fn forecast_after_crash(ctx: &Context<'_>, ages: &Ages, newest: Option<&Hist
     let cooldown = if is_cooldown_waived {
         None
     } else {
-        estimate_cooldown(ctx, ages, newest)
+        estimate_cooldown(ctx, ages)
     };
     explain(ctx, election(ctx, cooldown.is_some()), cooldown)
 }

@@ -100,15 +100,10 @@ fn check_request(
         return readiness;
     }
 
-    let mut why = match readiness {
+    let why = match readiness {
         Ok(_) => Message::new("timed out"),
         Err(waiting) => waiting.detail.map_text(|text| format!("timed out {text}")),
     };
-
-    // The `standby promote` of 0.3.0 allows no time for the grace period.
-    if link.remote.is_cluster() && request.record.timeout_ms < link.grace_ms {
-        why = why.with_hint(format!("run the command on {}, which has a newer version", ctx.me()));
-    }
     Err(refuse(request, why))
 }
 

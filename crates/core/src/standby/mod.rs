@@ -16,5 +16,4 @@ pub(crate) mod seed;
 pub mod sides;
 pub mod trust;
 pub mod upstream;
-pub mod versions;
 pub mod witness;

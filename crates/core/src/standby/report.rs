@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use super::choice::{self, Choice};
 use super::gaps::{self, Gap};
-use super::{trust, upstream, versions};
+use super::{trust, upstream};
 use crate::context::Context;
 use crate::durability::members::acknowledging_members;
 use crate::eligibility::rehearsals;
 use crate::message::{describe_errant, plural};
 use crate::model::action::MysqlKind;
 use crate::model::facts::{Channel, IoThread, ServerFacts};
+use crate::model::format;
 use crate::model::gtid::GtidSet;
 use crate::model::link::{Link, LinkReport};
 use crate::model::message::Message;
@@ -104,6 +105,10 @@ pub(crate) fn of_standby(ctx: &Context<'_>, link: &Link) -> LinkReport {
         return LinkReport::broken(describe_silence(ctx, link));
     }
 
+    if let Some(problem) = format::describe_too_old(&remote.cluster) {
+        return LinkReport::broken(problem);
+    }
+
     if remote.counterpart(link).is_none() {
         let problem = Message::new(format!("{} has no link to this cluster", link.remote));
         let hint = "run 'mysql-ha-agent standby follow' there, or 'standby remove' here";
@@ -114,20 +119,11 @@ pub(crate) fn of_standby(ctx: &Context<'_>, link: &Link) -> LinkReport {
         && ctx.now.since(leader.first_seen) < MAX_REPORT_AGE
         && let Some(report) = &leader.record.link
     {
-        // An older standby leader does not report its own version as an obstacle.
-        return LinkReport {
-            obstacle: unfinished_upgrade(ctx).or_else(|| report.obstacle.clone()),
-            ..report.clone()
-        };
+        return report.clone();
     }
 
     let problem = Message::new(format!("{} has no working standby leader", link.remote));
     LinkReport::broken(problem.with_hint("run 'status' there"))
-}
-
-/// Describes an agent at either site that is too old for a site switchover, if there is one.
-fn unfinished_upgrade(ctx: &Context<'_>) -> Option<Message> {
-    versions::outdated_agent(&ctx.view.snapshot).or_else(|| versions::outdated_agent(&ctx.view.server.remote.cluster))
 }
 
 /// Explains why there is no recent reading of the other side.
@@ -158,6 +154,10 @@ pub(crate) fn problem(ctx: &Context<'_>, link: &Link) -> Option<Message> {
     if !remote.is_within(MAX_SILENCE, ctx.now) && remote.error.is_some() {
         let silence = describe_silence(ctx, link);
         return Some(silence.with_hint("if it is lost, see 'mysql-ha-agent standby promote --dry-run'"));
+    }
+
+    if let Some(problem) = format::describe_too_old(&remote.cluster) {
+        return Some(problem);
     }
 
     let source_knows_us = remote.counterpart(link).is_some_and(|other| other.remote.is_cluster());
@@ -253,10 +253,6 @@ pub(super) fn ineligible(ctx: &Context<'_>) -> Option<Message> {
     if let Some(problem) = server.ineligible.first() {
         let why = server.blocked.as_ref().unwrap_or(&problem.why);
         return Some(why.clone().context(subject));
-    }
-
-    if let Some(why) = unfinished_upgrade(ctx) {
-        return Some(why);
     }
 
     let unverified = trust::unverified_data(topology, ctx.me())?;

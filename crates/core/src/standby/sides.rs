@@ -1,6 +1,5 @@
 //! Which side of a link is active (`docs/internals/standby.md#generations`).
 
-use super::versions;
 use crate::context::Context;
 use crate::decision::Outcome;
 use crate::message::incident;
@@ -121,11 +120,6 @@ fn with_challenge(ctx: &Context<'_>, own: &Link) -> Option<Link> {
         return None;
     }
 
-    // An older agent ignores a challenge, and drops it from `topology`.
-    if versions::outdated_agent(&ctx.view.snapshot).is_some() {
-        return None;
-    }
-
     // No agent may be about to enable writes.
     let has_no_primary = ctx.topology()?.record.primary.is_none() && ctx.others_master().is_none();
     let stays_read_only = !ctx.writable() && ctx.actions().enabling_writes_until < Some(ctx.now);
@@ -150,7 +144,6 @@ pub(crate) fn maintained(ctx: &Context<'_>, topology: &Topology) -> Option<Topol
         link.challenge = None;
     }
 
-    link.remote_outdated = versions::is_remote_outdated(recorded, remote);
     if !remote.addresses.is_empty() {
         link.servers.clone_from(&remote.addresses);
     }

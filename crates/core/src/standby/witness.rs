@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::versions;
 use crate::context::Context;
 use crate::decision::{Checked, Outcome};
 use crate::model::link::Link;
@@ -188,8 +187,8 @@ impl Witness {
             return None;
         }
 
-        // An older standby leader takes over without waiting for the grace period.
-        if versions::is_remote_outdated(link, &ctx.view.server.remote) {
+        // An agent there whose record we cannot read may take over without waiting for the grace period.
+        if !ctx.view.server.remote.cluster.unreadable_agents.is_empty() {
             return Some(Duration::ZERO);
         }
 

@@ -315,7 +315,7 @@ fn is_awaited_by_other_site(ctx: &Context<'_>) -> bool {
 }
 
 /// Returns how long ago the target's server last answered a probe, or `None` if its agent does not report that. An
-/// agent does so only once it has seen the request, and version 0.2.0 never does.
+/// agent does so only once it has seen the request.
 pub(crate) fn target_silence(ctx: &Context<'_>, to: &str) -> Option<Duration> {
     let agent = ctx.view.snapshot.agents.get(to)?;
     let record_age = ctx.now.since(agent.first_seen);

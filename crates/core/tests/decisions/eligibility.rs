@@ -778,7 +778,7 @@ fn readiness_uses_the_limits_of_the_candidates() {
             view: &world.view,
             now: world.now,
         };
-        forecast(&ctx, estimate_cooldown(&ctx, &ages, None)).text
+        forecast(&ctx, estimate_cooldown(&ctx, &ages)).text
     };
     assert_eq!(
         text([3_600_000, 161_500]).to_string(),

@@ -42,7 +42,6 @@ mod takeover;
 mod unmanaged;
 mod upgrades;
 mod verification;
-mod versions;
 
 use fixtures::world;
 use mysql_ha_core::model::rule::Rule;

@@ -10,7 +10,7 @@ use mysql_ha_core::context::Context;
 use mysql_ha_core::eligibility::policy::WritableEpoch;
 use mysql_ha_core::model::action::{MysqlKind, Op, Path, Record};
 use mysql_ha_core::model::reason::Reason;
-use mysql_ha_core::model::records::{HistoryRecord, Lease, MemberState, Mode, Pause, Phases, Progress};
+use mysql_ha_core::model::records::{Lease, MemberState, Mode, Pause, Progress};
 use mysql_ha_core::model::rule::Rule;
 use mysql_ha_core::model::server::{Health, Process};
 use mysql_ha_core::model::snapshot::{Node, Session, UnreadableAgent};
@@ -971,38 +971,18 @@ fn status_counts_the_cooldown_from_the_failover() {
         between: |earlier, _| Some(Duration::from_secs(if earlier.0 == "restart" { 5 } else { 78 })),
         fresh_within: Duration::from_secs(1),
     };
-    let cools = |epoch, at: &str, from: &str| {
-        let newest = HistoryRecord {
-            epoch,
-            at: Wall(at.into()),
-            cause: Reason::MysqlDown,
-            from: Some(from.into()),
-            to: "db1".into(),
-            phases: Phases::default(),
-            received: gtids(9),
-            executed: gtids(9),
-            lost: Default::default(),
-            writes_stopped_ms: None,
-            drain: None,
-            asked_by: None,
+    let cools = |failed_over_at: Option<&str>| {
+        let mut world = world.clone();
+        world.topology().failed_over_at = failed_over_at.map(|at| Wall(at.into()));
+        let ctx = Context {
+            view: &world.view,
+            now: world.now,
         };
-        estimate_cooldown(
-            &Context {
-                view: &world.view,
-                now: world.now,
-            },
-            &ages,
-            Some(&newest),
-        )
-        .is_some()
+        estimate_cooldown(&ctx, &ages).is_some()
     };
-    assert!(!cools(7, "failover", "db2"));
-    assert!(cools(7, "restart", "db2"), "a recent failover starts the cooldown");
-    assert!(!cools(7, "restart", "db1"), "reclaiming the role starts no cooldown");
-    assert!(
-        cools(6, "failover", "db2"),
-        "the current epoch has no history record yet"
-    );
+    assert!(!cools(Some("failover")));
+    assert!(cools(Some("restart")), "a recent failover starts the cooldown");
+    assert!(!cools(None), "reclaiming the role starts no cooldown");
 }
 
 #[test]

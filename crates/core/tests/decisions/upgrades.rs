@@ -1,13 +1,18 @@
 //! Agents of different releases in one cluster (`docs/internals/upgrades.md`).
 
+use std::time::Duration;
+
 use fixtures::reports::status;
-use fixtures::world::{T, World, primary, write};
+use fixtures::world::{NOW, T, World, primary, write};
 use mysql_ha_core::model::action::{Op, Path, Record};
 use mysql_ha_core::model::format::{self, CURRENT, OLDEST};
 use mysql_ha_core::model::records::Topology;
+use mysql_ha_core::model::remote::RemoteView;
 use mysql_ha_core::model::snapshot::{TooOld, UnreadableAgent};
 use mysql_ha_core::model::time::Wall;
 use mysql_ha_core::readiness::Ages;
+
+use crate::standby::{leader, link};
 
 fn set_format(world: &mut World, name: &str, format: u32) {
     world.view.snapshot.agents.get_mut(name).unwrap().record.format = format;
@@ -97,4 +102,37 @@ fn status_names_the_release_to_pass_through() {
     let shown = problems[0].to_string();
     assert!(shown.starts_with("db3: the agent is too old (0.3.0)"), "{shown}");
     assert!(shown.ends_with("to 0.4.0 first"), "{shown}");
+}
+
+/// Returns a reading of the other site. Its db3 has an agent that is too old if `has_old_agent`.
+fn other_site(is_standby: bool, has_old_agent: bool) -> RemoteView {
+    let mut site = primary().with(|w| w.topology().link = Some(link(1, is_standby)));
+    if has_old_agent {
+        make_too_old(&mut site, "db3");
+    }
+    RemoteView::of_cluster(&site.view.snapshot, NOW).unwrap()
+}
+
+#[test]
+fn a_source_has_no_grace_period_beside_a_standby_agent_that_it_cannot_read() {
+    for has_old_agent in [false, true] {
+        let mut world = primary().with(|w| w.topology().link = Some(link(1, false)));
+        world.view.server.remote = other_site(true, has_old_agent);
+        world.view.server.remote.read_at = Some(NOW - Duration::from_secs(10));
+        assert_eq!(world.step().standby_grace.unwrap().is_zero(), has_old_agent);
+    }
+}
+
+#[test]
+fn either_site_reports_an_agent_at_the_other_that_is_too_old() {
+    let mut source = primary().with(|w| w.topology().link = Some(link(1, false)));
+    source.view.server.remote = other_site(true, true);
+    let mut standby = leader();
+    standby.view.server.remote.cluster = other_site(false, true).cluster;
+
+    for mut world in [source, standby] {
+        let report = world.step().link.unwrap();
+        assert_eq!(report.problem, report.obstacle);
+        assert!(report.problem.unwrap().text().contains("is too old"));
+    }
 }

@@ -127,7 +127,7 @@ impl World {
             between: |_, _| Some(Duration::ZERO),
             fresh_within: GRANTED,
         };
-        let forecast = readiness::forecast(&ctx, readiness::estimate_cooldown(&ctx, &ages, None));
+        let forecast = readiness::forecast(&ctx, readiness::estimate_cooldown(&ctx, &ages));
         if failure == Failure::Host && forecast.text.text().contains("replacement of a dead host") {
             return readiness::forecast(&ctx, None);
         }

@@ -101,10 +101,6 @@ pub struct Link {
     /// The `standby promote` that this side has seen while no server was writable. Writes then need an answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub challenge: Option<String>,
-    /// The other cluster may have an agent older than 0.4.0, which knows no grace period. A takeover clears this until
-    /// the other cluster is seen as the standby.
-    #[serde(default = "assume_outdated")]
-    pub remote_outdated: bool,
     /// See [`Self::grace`]. It is recorded because both sides must use the same value.
     #[serde(default = "grace_ms")]
     pub grace_ms: u64,
@@ -153,12 +149,7 @@ fn grace_ms() -> u64 {
     60_000
 }
 
-/// Returns [`Link::remote_outdated`] for a record from an older agent, which lacks the field.
-fn assume_outdated() -> bool {
-    true
-}
-
-/// Returns [`Link::unverified`] for a record from an older agent, which lacks the field.
+/// Returns [`Link::unverified`] for a link that 0.3.0 has stored, which lacks the field.
 fn unrecorded() -> Option<Unverified> {
     Some(Unverified::OriginUnrecorded)
 }
@@ -194,7 +185,6 @@ impl Link {
         Self {
             servers: self.servers.clone(),
             grace_ms: self.grace_ms,
-            remote_outdated: self.remote_outdated && standby,
             unverified,
             unknown: self.unknown.clone(),
             ..fresh
@@ -272,7 +262,6 @@ mod tests {
             "link": {"id": "x", "remote": {"kind": "removed"}, "generation": 1, "standby": true, "local": ""},
         });
         let topology: Topology = from_value(old).unwrap();
-        assert!(topology.standby().unwrap().remote_outdated);
         let new = to_value(&topology).unwrap();
         assert_eq!(
             [&new["durability"]["mode"], &new["durability"]["degraded"]],

@@ -237,7 +237,6 @@ impl Versioned<AgentRecord> {
         let Some(server) = &self.record.server else {
             return false;
         };
-        // A 0.3.0 agent does not say how old its reading is.
         let Some(reading_age) = server.reading_age_ms.map(Duration::from_millis) else {
             return false;
         };

@@ -17,7 +17,6 @@ use crate::model::records::IneligibleKind;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::readiness;
 use crate::setup;
-use crate::standby::versions;
 
 /// Returns everything that needs attention but causes no harm yet, in the order in which it is shown.
 pub(super) fn all_warnings(
@@ -30,7 +29,6 @@ pub(super) fn all_warnings(
     warnings.extend(link.and_then(standby_problem));
     warnings.extend(link.and_then(lagging_standby));
     warnings.extend(unmonitored_old_server(snapshot));
-    warnings.extend(outdated_site(snapshot));
 
     for member in members.all {
         if let Some(entry) = &member.maintenance {
@@ -82,11 +80,6 @@ fn lagging_standby(link: &LinkStatus) -> Option<Message> {
 
     let text = format!("the standby has not applied the last {} s of its source", lag_ms / 1000);
     Some(Message::new(text).with_hint("check the source's replicas and the standby leader for lag"))
-}
-
-/// Warns if the other site may have agents of an older version.
-fn outdated_site(snapshot: &ClusterSnapshot) -> Option<Message> {
-    versions::warning(snapshot.topology.record()?.link.as_ref()?)
 }
 
 /// Warns if the primary cannot monitor the external source that this cluster has replaced.

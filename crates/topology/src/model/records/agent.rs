@@ -68,7 +68,6 @@ pub struct AgentRecord {
     /// The configured promotion limits, used to assess failover readiness.
     pub limits: Limits,
     /// How often the agent reports.
-    #[serde(default)]
     pub intervals: Intervals,
     /// Unless something changes, the next record follows only after [`Intervals::idle`].
     #[serde(default, skip_serializing_if = "is_false")]
@@ -111,7 +110,7 @@ pub struct AgentRecord {
     /// The last rotation of secrets that this agent has taken part in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotation: Option<Rotation>,
-    /// Keyed hashes of the logins that the agent and its guard have loaded. A 0.2.0 agent publishes none.
+    /// Keyed hashes of the logins that the agent and its guard have loaded.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub fingerprints: BTreeSet<String>,
     /// The state of the cluster's link. Only the lease holder publishes it.
@@ -221,16 +220,6 @@ impl Intervals {
     #[must_use]
     pub fn heartbeat(self) -> Duration {
         Duration::from_millis(self.heartbeat_ms)
-    }
-}
-
-impl Default for Intervals {
-    /// The defaults of 0.2.0, which does not publish them.
-    fn default() -> Self {
-        Self {
-            renew_ms: 1000,
-            heartbeat_ms: 1000,
-        }
     }
 }
 

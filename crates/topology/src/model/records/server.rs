@@ -23,8 +23,7 @@ pub struct ServerRecord {
     pub healthy: bool,
     /// Neither `super_read_only` nor `offline_mode` keeps clients from writing.
     pub writable: bool,
-    /// `@@read_only`, which does not stop administrators. Always false in the record of a 0.2.0 agent.
-    #[serde(default)]
+    /// `@@read_only`, which does not stop administrators.
     pub read_only: bool,
     /// `@@gtid_executed`.
     pub executed: GtidSet,
@@ -40,7 +39,7 @@ pub struct ServerRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe_age_ms: Option<u64>,
     /// The time from the start of the reading to this record, in milliseconds. A stalled agent or server makes it
-    /// arbitrarily long. A 0.3.0 agent does not publish it.
+    /// arbitrarily long.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reading_age_ms: Option<u64>,
     /// Transactions applied per second (`model::backlog::ApplyRate::per_second`), if known.
@@ -109,8 +108,7 @@ pub struct ServerRecord {
     /// Its heartbeats keep taking long.
     #[serde(default, skip_serializing_if = "is_false")]
     pub commits_slow: bool,
-    /// Whether its data keeps up with the primary's. A 0.2.0 agent's server counts as caught up.
-    #[serde(default)]
+    /// Whether its data keeps up with the primary's.
     pub freshness: Freshness,
     /// Problems that affect its eligibility for promotion.
     #[serde(rename = "unfit", default, skip_serializing_if = "Vec::is_empty")]

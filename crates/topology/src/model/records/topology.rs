@@ -117,7 +117,7 @@ impl<'de> Deserialize<'de> for Topology {
             topology.primary = Some(leader);
         }
 
-        // ZooKeeper stores a standby as `lossless` and `degraded`, which 0.3.0 can read.
+        // Format 1 stores a standby as `lossless` and `degraded`.
         if topology.standby().is_some() {
             topology.durability.stand_by();
         }
