@@ -412,6 +412,7 @@ pub fn record(name: &str, instance: &str) -> AgentRecord {
         rotation: None,
         fingerprints: Default::default(),
         server: None,
+        stance: None,
     }
 }
 

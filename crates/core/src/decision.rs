@@ -10,7 +10,7 @@ use crate::model::gtid::GtidSet;
 use crate::model::link::LinkReport;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
-use crate::model::records::{Freshness, Ineligibility, IoStall, PrePromoteRecord, Report, Role, Sent};
+use crate::model::records::{Freshness, Ineligibility, IoStall, PrePromoteRecord, Report, Role, Sent, Stance};
 use crate::model::rule::Rule;
 use crate::model::time::Moment;
 use crate::model::view::LocalLease;
@@ -24,6 +24,8 @@ pub struct Outcome {
     pub detail: Message,
     /// The local server's role.
     pub role: Role,
+    /// This agent's part in an election, which it publishes.
+    pub stance: Option<Stance>,
     /// The actions to execute.
     pub actions: Vec<Action>,
     /// An operation is in progress, so the next step should run within milliseconds.
@@ -47,6 +49,7 @@ impl Outcome {
             reason,
             detail: detail.into(),
             role,
+            stance: None,
             actions: Vec::new(),
             urgent: false,
             routine: false,
@@ -61,6 +64,13 @@ impl Outcome {
     #[must_use]
     pub(crate) fn by(self, rule: Rule) -> Ruling {
         Ruling { rule, outcome: self }
+    }
+
+    /// Tells the other members this agent's part in an election.
+    #[must_use]
+    pub(crate) fn with_stance(mut self, stance: Stance) -> Self {
+        self.stance = Some(stance);
+        self
     }
 
     /// Adds an action.

@@ -31,7 +31,7 @@ use super::{flushing, setup, switchover};
 use crate::model::action::{Action, AwaitedHook, MysqlAction, Purpose};
 use crate::model::message::Message;
 use crate::model::reason::Reason;
-use crate::model::records::{Mode, Role, Topology};
+use crate::model::records::{Mode, Role, Stance, Topology};
 use crate::model::rule::Rule;
 use crate::model::time::Moment;
 use crate::model::view::View;
@@ -277,7 +277,9 @@ impl Controller {
         if let Some(record) = &ctx.view.server.clone_record {
             return Some(state.become_rebuilding().step(ctx, local, record));
         }
-        try_rule!(Rule::Restoring, restore::suspend(ctx));
+        if let Some(outcome) = restore::suspend(ctx) {
+            return Some(outcome.with_stance(Stance::Abstains).by(Rule::Restoring));
+        }
         try_rule!(Rule::Seed, seed::step(ctx, &mut local.cloning));
         try_rule!(Rule::Detach, history::detach_self(ctx, &mut local.history));
         if let Some(outcome) = gtid_reset::step(ctx) {

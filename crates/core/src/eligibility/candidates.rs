@@ -10,8 +10,7 @@ use crate::message::describe_errant;
 use crate::model::backlog::FAR;
 use crate::model::facts::is_purge_error;
 use crate::model::message::Message;
-use crate::model::records::{AgentRecord, IneligibleKind, Member, MemberState, Mode, ServerRecord, Topology};
-use crate::model::rule::Rule;
+use crate::model::records::{AgentRecord, IneligibleKind, Member, MemberState, Mode, ServerRecord, Stance, Topology};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::verification;
 
@@ -52,13 +51,7 @@ pub(crate) fn takes_part(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
 /// Any other wait, such as a cooldown or a refusal by `hooks.pre_promote`, can end at any moment. It must not hand the
 /// role to a last resort, whose data may be worse.
 fn abstains(agent: &AgentRecord) -> bool {
-    let rules = [
-        Rule::Abstain,
-        Rule::MonitorClone,
-        Rule::StartAfterClone,
-        Rule::Restoring,
-    ];
-    rules.iter().any(|rule| agent.rule == rule.name())
+    agent.stance == Some(Stance::Abstains)
 }
 
 /// Returns why `to` is not promoted unless an operator names it.

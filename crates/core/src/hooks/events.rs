@@ -11,8 +11,7 @@ use crate::eligibility::policy;
 use crate::model::action::Demotion;
 use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
-use crate::model::records::{AgentRecord, Progress, Topology};
-use crate::model::rule::Rule;
+use crate::model::records::{AgentRecord, Progress, Stance, Topology};
 use crate::model::time::Moment;
 
 /// An event that triggers a hook.
@@ -382,8 +381,7 @@ fn election_leader_reason(ctx: &Context<'_>, decision: &Decision) -> Option<Reas
 
 /// Returns whether an agent is moving towards a promotion.
 fn makes_progress(agent: &AgentRecord) -> bool {
-    let awaits_hook = agent.reason == Reason::Electing && agent.rule == Rule::AwaitHook.name();
-    awaits_hook
+    agent.stance == Some(Stance::AwaitsHook)
         || matches!(
             agent.reason,
             Reason::CatchingUp

@@ -48,6 +48,7 @@ pub fn agent_record(
         rule: decision.map_or_else(String::new, |decision| decision.rule.name().to_owned()),
         reason: outcome.map_or(Reason::Starting, |outcome| outcome.reason),
         detail: detail_of(outcome),
+        stance: outcome.and_then(|outcome| outcome.stance),
         needs_operator: outcome.is_some_and(|outcome| outcome.needs_operator),
         proposes: config.durability_settings(),
         limits: config.limits(),

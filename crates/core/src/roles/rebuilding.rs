@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use crate::context::Context;
-use crate::decision::{Outcome, Ruling, try_rule};
+use crate::decision::{Outcome, Ruling};
 use crate::local_state::LocalState;
 use crate::model::action::{MysqlAction, MysqlKind, Op, Purpose};
 use crate::model::message::Message;
 use crate::model::reason::Reason;
-use crate::model::records::Role;
+use crate::model::records::{Role, Stance};
 use crate::model::rejoin::{ATTEMPTS, CloneProgress, CloneRecord, CloneState};
 use crate::model::rule::Rule;
 use crate::model::time::Moment;
@@ -35,8 +35,11 @@ pub(crate) struct Rebuilding {
 impl Rebuilding {
     /// Monitors the clone, and starts mysqld when it has exited at the end.
     pub(crate) fn step(&mut self, ctx: &Context<'_>, local: &mut LocalState, record: &CloneRecord) -> Ruling {
-        try_rule!(Rule::StartAfterClone, restart::after_clone(ctx, &mut local.restart));
-        monitor(ctx, self, &mut local.cloning, record).by(Rule::MonitorClone)
+        let (rule, outcome) = match restart::after_clone(ctx, &mut local.restart) {
+            Some(start) => (Rule::StartAfterClone, start),
+            None => (Rule::MonitorClone, monitor(ctx, self, &mut local.cloning, record)),
+        };
+        outcome.with_stance(Stance::Abstains).by(rule)
     }
 }
 

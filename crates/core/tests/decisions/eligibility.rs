@@ -14,7 +14,8 @@ use mysql_ha_core::model::action::{Action, MysqlKind, Op, Path, Record};
 use mysql_ha_core::model::filtered::FilteredData;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{
-    DurabilityMode, Incident, Ineligibility, IneligibleKind, Limits, MemberState, Mode, Progress, Topology, Vote,
+    DurabilityMode, Incident, Ineligibility, IneligibleKind, Limits, MemberState, Mode, Progress, Stance, Topology,
+    Vote,
 };
 use mysql_ha_core::model::rule::Rule;
 use mysql_ha_core::model::server::{DiskSpace, Examined, Verdict};
@@ -530,18 +531,8 @@ fn a_last_resort_does_not_yield_to_a_member_that_abstains() {
     let priority = |world: World| vote(&votes(world.with(little_disk_space)).step()).unwrap().priority;
     assert_eq!(priority(vacant()), 0);
 
-    for rule in [
-        Rule::Abstain,
-        Rule::MonitorClone,
-        Rule::StartAfterClone,
-        Rule::Restoring,
-    ] {
-        assert_eq!(
-            priority(vacant().with(|w| w.publishes_rule("db3", rule))),
-            100,
-            "{rule:?}"
-        );
-    }
+    let abstaining = vacant().with(|w| w.publishes_stance("db3", Stance::Abstains));
+    assert_eq!(priority(abstaining), 100);
 }
 
 #[test]

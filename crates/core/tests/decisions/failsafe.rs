@@ -8,7 +8,7 @@ use fixtures::world::{
 };
 use mysql_ha_core::model::action::{Action, MysqlAction, MysqlKind, Op, Path, Record};
 use mysql_ha_core::model::facts::IoThread;
-use mysql_ha_core::model::records::{DurabilityMode, Lease, Mode, Progress, SwitchoverRequest, Topology};
+use mysql_ha_core::model::records::{DurabilityMode, Lease, Mode, Progress, Stance, SwitchoverRequest, Topology};
 use mysql_ha_core::model::rule::Rule;
 use mysql_ha_core::model::server::Heartbeat;
 use mysql_ha_core::model::snapshot::{Node, Session};
@@ -418,7 +418,7 @@ fn the_others(case: Add<'_>) {
         "after the lease TTL: db3 is registered, but may have lost ZooKeeper too",
         back_since(10_000, wrote),
     );
-    let pre_voted = || back_since(10_000, wrote).with(|w| w.publishes_rule("db3", Rule::AwaitPreVotes));
+    let pre_voted = || back_since(10_000, wrote).with(|w| w.publishes_stance("db3", Stance::ReadyToVote));
     case(
         Rule::ClearPrimary,
         "agent_lost",

@@ -81,3 +81,17 @@ fn every_rule_has_a_scenario() {
     let missing: Vec<_> = Rule::VARIANTS.iter().filter(|rule| !decided.contains(rule)).collect();
     assert!(missing.is_empty(), "rules without a scenario: {missing:?}");
 }
+
+#[test]
+fn no_decision_depends_on_the_name_of_a_rule() {
+    for scenario in scenarios::all() {
+        let expected = scenario.world.clone().step();
+        for rule in Rule::VARIANTS {
+            let mut world = scenario.world.clone();
+            for agent in world.view.snapshot.agents.values_mut() {
+                agent.record.rule = rule.name().to_owned();
+            }
+            assert!(world.step() == expected, "{}, with {rule:?}", scenario.name);
+        }
+    }
+}

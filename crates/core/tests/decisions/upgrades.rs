@@ -6,12 +6,14 @@ use fixtures::reports::status;
 use fixtures::world::{NOW, T, World, primary, write};
 use mysql_ha_core::model::action::{Op, Path, Record};
 use mysql_ha_core::model::format::{self, CURRENT, OLDEST};
-use mysql_ha_core::model::records::Topology;
+use mysql_ha_core::model::records::{Stance, Topology};
 use mysql_ha_core::model::remote::RemoteView;
 use mysql_ha_core::model::snapshot::{TooOld, UnreadableAgent};
 use mysql_ha_core::model::time::Wall;
 use mysql_ha_core::readiness::Ages;
+use mysql_ha_core::report::agent_record::agent_record;
 
+use crate::scenarios;
 use crate::standby::{leader, link};
 
 fn set_format(world: &mut World, name: &str, format: u32) {
@@ -134,5 +136,26 @@ fn either_site_reports_an_agent_at_the_other_that_is_too_old() {
         let report = world.step().link.unwrap();
         assert_eq!(report.problem, report.obstacle);
         assert!(report.problem.unwrap().text().contains("is too old"));
+    }
+}
+
+/// An agent of format 1 takes the stance from the rule's name. It must find what we mean, and we must find what it does.
+#[test]
+fn both_formats_agree_on_every_stance() {
+    let mut stances = Vec::new();
+    for mut scenario in scenarios::all() {
+        let decision = scenario.world.step();
+        let view = &scenario.world.view;
+        let current = agent_record(&view.config, &view.server, Some(&decision), Wall::default(), NOW);
+
+        let mut previous = current.clone();
+        (previous.format, previous.stance) = (1, None);
+        assert_eq!(format::translate(previous).stance, current.stance, "{}", scenario.name);
+        assert_eq!(format::translate(current.clone()), current);
+        stances.extend(current.stance);
+    }
+
+    for stance in [Stance::Abstains, Stance::ReadyToVote, Stance::AwaitsHook] {
+        assert!(stances.contains(&stance), "no scenario has {stance:?}");
     }
 }

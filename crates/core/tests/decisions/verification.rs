@@ -6,9 +6,8 @@ use std::time::Duration;
 use fixtures::reports::best_candidate;
 use fixtures::world::{NOW, World, primary, uuid, vacant};
 use mysql_ha_core::context::Context;
-use mysql_ha_core::model::records::{CloneOrigin, Ineligibility, IneligibleKind, MemberState, Mode, Topology};
+use mysql_ha_core::model::records::{CloneOrigin, Ineligibility, IneligibleKind, MemberState, Mode, Stance, Topology};
 use mysql_ha_core::model::rejoin::Recipient;
-use mysql_ha_core::model::rule::Rule;
 use mysql_ha_core::model::time::Wall;
 use mysql_ha_core::readiness::forecast;
 use mysql_ha_core::recovery::gate::{self, Donor, Inspection};
@@ -170,7 +169,7 @@ fn a_replica_that_differs_leads_only_as_a_last_resort() {
         100
     );
     assert_eq!(priority(|w| w.agent("db3").healthy = false), 100);
-    assert_eq!(priority(|w| w.publishes_rule("db3", Rule::Abstain)), 100);
+    assert_eq!(priority(|w| w.publishes_stance("db3", Stance::Abstains)), 100);
     assert_eq!(priority(|w| compare(w.topology(), "", &[("db3", Some("b"))])), 100);
 }
 

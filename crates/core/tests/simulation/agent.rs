@@ -537,13 +537,18 @@ impl World {
     pub(crate) fn observation(&self, i: usize) -> Record {
         let agent = &self.agents[i];
         let now = self.now(i);
-        Record::Agent(Box::new(agent_record(
+        let mut record = agent_record(
             &agent.config,
             &agent.server,
             agent.decision.as_ref(),
             Wall::default(),
             now,
-        )))
+        );
+
+        // These are for people, so every run must do without them.
+        record.rule.clear();
+        record.detail = Default::default();
+        Record::Agent(Box::new(record))
     }
 
     pub(crate) fn own_node(&self, i: usize) -> Path {

@@ -3,6 +3,8 @@
 //! An agent publishes its *format*, a number that grows when a release changes the records or the protocol.
 
 use super::message::Message;
+use super::reason::Reason;
+use super::records::{AgentRecord, Stance};
 use super::snapshot::{ClusterSnapshot, TooOld, UnreadableAgent};
 
 /// The format of this release.
@@ -16,6 +18,27 @@ pub const OLDEST_RELEASE: &str = "0.4.0";
 
 /// Agents expand the GTID sets that are stored relative to `gtid_base`.
 pub const GTID_BASE: u32 = 1;
+
+/// Agents publish [`AgentRecord::stance`].
+const STANCE: u32 = 2;
+const _: () = assert!(
+    OLDEST < STANCE,
+    "every agent has a stance now, so delete its translation"
+);
+
+/// Translates a record of an older format into the current one, so that no decision needs to know about formats.
+#[must_use]
+pub fn translate(mut record: AgentRecord) -> AgentRecord {
+    if record.format < STANCE {
+        record.stance = match record.rule.as_str() {
+            "Abstain" | "MonitorClone" | "StartAfterClone" | "Restoring" => Some(Stance::Abstains),
+            "AwaitPreVotes" => Some(Stance::ReadyToVote),
+            "AwaitHook" if record.reason == Reason::Electing => Some(Stance::AwaitsHook),
+            _ => None,
+        };
+    }
+    record
+}
 
 /// Returns whether every agent of the cluster has `format` or a later one. New behaviour waits for this gate.
 ///

@@ -117,7 +117,9 @@ fn decode_agent(
     now: Moment,
 ) -> Node<AgentRecord> {
     let mut node = previous.map_or(Node::Absent, Node::Present);
-    update_node(&mut node, answer, now, |bytes| decode_expanded(bytes, snapshot));
+    update_node(&mut node, answer, now, |bytes| {
+        decode_expanded(bytes, snapshot).map(format::translate)
+    });
 
     if matches!(answer, Answer::Denied) {
         let message = Message::new("ignoring a record: permission denied").with_hint("check zookeeper.auth");

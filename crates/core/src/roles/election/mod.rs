@@ -28,7 +28,7 @@ use crate::model::facts::ServerFacts;
 use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
-use crate::model::records::{Member, ServerRecord, Vote};
+use crate::model::records::{Member, ServerRecord, Stance, Vote};
 use crate::model::rule::Rule;
 use crate::model::time::milliseconds;
 use crate::quorum::{self, Ranking, Shortfall};
@@ -139,7 +139,8 @@ pub(crate) fn step(ctx: &Context<'_>, election: &mut Election, local: &LocalStat
         Phase::ApplyingRelayLog => apply_relay_log(candidate).by(Rule::ApplyRelayLog),
         Phase::Fetching(applied, missing) => fetch(candidate, election, applied, &missing).by(Rule::Fetch),
         Phase::AwaitingHook => {
-            wait(Reason::Electing, "leading the election, waiting for hooks.pre_promote").by(Rule::AwaitHook)
+            let outcome = wait(Reason::Electing, "leading the election, waiting for hooks.pre_promote");
+            outcome.with_stance(Stance::AwaitsHook).by(Rule::AwaitHook)
         }
         Phase::Vetoed(why) => handle_veto(candidate, election, why).by(Rule::AwaitHook),
         Phase::Claiming(won) => claim::as_leader(ctx, election, won).by(Rule::Claim),

@@ -15,8 +15,7 @@ use crate::model::action::{MysqlKind, Op, Path, Purpose, Record};
 use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
-use crate::model::records::{AgentRecord, Durability, Role};
-use crate::model::rule::Rule;
+use crate::model::records::{AgentRecord, Durability, Role, Stance};
 use crate::model::server::Health;
 use crate::model::voting::VotingRules;
 use crate::quorum;
@@ -178,7 +177,7 @@ pub(crate) fn await_pre_votes(ctx: &Context<'_>, local: &LocalState) -> Option<O
     // A record alone proves nothing. It outlasts its agent's connection by a session timeout.
     let ready = voters
         .iter()
-        .filter(|agent| agent.name == ctx.me() || agent.rule == Rule::AwaitPreVotes.name())
+        .filter(|agent| agent.name == ctx.me() || agent.stance == Some(Stance::ReadyToVote))
         .count();
     let needed = durability.votes_needed();
 
@@ -194,7 +193,7 @@ pub(crate) fn await_pre_votes(ctx: &Context<'_>, local: &LocalState) -> Option<O
     } else {
         return None;
     };
-    Some(Outcome::wait(Role::Replica, Reason::Settling, why))
+    Some(Outcome::wait(Role::Replica, Reason::Settling, why).with_stance(Stance::ReadyToVote))
 }
 
 /// Returns whether an automatic election may promote this server in place of `primary`.
@@ -304,7 +303,8 @@ fn await_fence_by_target(ctx: &Context<'_>, votes: &[quorum::Lock<'_>], to: &str
 /// Keeps this server out of the election if it is not a member, is non-sync, unhealthy, diverged or untrusted.
 pub(super) fn abstain(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
     let (reason, why) = reason_to_abstain(ctx, local)?;
-    Some(with_vote_withdrawn(ctx, wait(reason, why.context("not voting"))))
+    let outcome = wait(reason, why.context("not voting")).with_stance(Stance::Abstains);
+    Some(with_vote_withdrawn(ctx, outcome))
 }
 
 /// Returns why this server must not vote, or `None` if it may.

@@ -53,13 +53,16 @@ pub struct AgentRecord {
     pub tags: BTreeMap<String, String>,
     /// The server's role according to its agent.
     pub role: Role,
-    /// The id of the rule that matched last.
+    /// The name of the rule that matched last. It is for people: no decision may depend on it.
     #[serde(rename = "row")]
     pub rule: String,
     /// The decision's reason code.
     pub reason: Reason,
     /// A human-readable explanation.
     pub detail: Message,
+    /// What the other members must know about this agent's part in an election.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stance: Option<Stance>,
     /// An action keeps failing, as `detail` explains. This is a problem whatever the reason code.
     #[serde(default, skip_serializing_if = "is_false")]
     pub needs_operator: bool,
@@ -159,6 +162,21 @@ impl fmt::Display for Role {
             Self::Unknown => "unknown",
         })
     }
+}
+
+/// An agent's part in an election, where its vote does not show that.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Stance {
+    /// It stays out of elections, or is replacing its server's data.
+    Abstains,
+    /// It finds the primary's lease expired, and votes once enough members are ready too.
+    ReadyToVote,
+    /// It leads the election, and waits for `hooks.pre_promote`.
+    AwaitsHook,
+    /// A stance of a newer release.
+    #[serde(other)]
+    Unknown,
 }
 
 /// How much an agent does automatically (`failover.mode`). Each agent follows its own setting.

@@ -18,7 +18,7 @@ mod verification;
 mod vote;
 
 pub use self::agent::{
-    AgentRecord, Intervals, Limits, Mode, PrePromoteRecord, RejoinProgress, RejoinRecord, Role, Rotation, Stage,
+    AgentRecord, Intervals, Limits, Mode, PrePromoteRecord, RejoinProgress, RejoinRecord, Role, Rotation, Stage, Stance,
 };
 pub use self::bypass::Bypass;
 pub use self::control::{Maintenance, Pause, Progress, Restore, RestorePhase, SwitchoverRequest};
