@@ -89,7 +89,7 @@ pub struct Link {
     pub seed: Option<String>,
     /// Why a standby's data may differ from the source's. While this is set, a member is unverified until `verify` has
     /// compared it.
-    #[serde(default = "unrecorded")]
+    #[serde(flatten, with = "super::unverified::in_link")]
     pub unverified: Option<Unverified>,
     /// The `server_uuid` of each server, on either side, that has passed transactions on to a standby's members and has
     /// not reported a healthy state since.
@@ -147,11 +147,6 @@ impl ForgottenGtids {
 /// The value is an estimate, because partitioned sites cannot observe each other.
 fn grace_ms() -> u64 {
     60_000
-}
-
-/// Returns [`Link::unverified`] for a link that 0.3.0 has stored, which lacks the field.
-fn unrecorded() -> Option<Unverified> {
-    Some(Unverified::OriginUnrecorded)
 }
 
 impl Link {

@@ -2,12 +2,14 @@
 
 use std::fmt;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 /// Why a member's data is unverified until `verify` has compared it.
 ///
-/// ZooKeeper stores the sentence that `Display` writes, because older agents show it to the operator as it is.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// A record has it as `unverified_cause`, beside a sentence for people in `unverified`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "code", rename_all = "snake_case")]
 pub enum Unverified {
     /// An older agent created the link, and did not record where the standby's data came from.
     OriginUnrecorded,
@@ -31,42 +33,15 @@ pub enum Unverified {
         /// The member's name.
         member: String,
     },
-    /// A cause that another version of the agent has recorded.
-    Unknown(String),
+    /// What another release has recorded, to be shown and stored as it is.
+    #[serde(skip)]
+    Other {
+        /// Its `unverified`.
+        sentence: String,
+        /// Its `unverified_cause`. Releases before 0.5.0 store none.
+        cause: Option<Value>,
+    },
 }
-
-impl Unverified {
-    /// Returns the cause that is stored as `sentence`. Storing the result gives the same sentence again.
-    fn from_stored(sentence: String) -> Self {
-        let mut candidates = vec![
-            Self::OriginUnrecorded,
-            Self::NotCloned,
-            Self::CloneAbandoned,
-            Self::UpstreamReplaced,
-            Self::UnloggedWritesOnSource,
-        ];
-
-        if let Some(rest) = sentence.strip_prefix(UNLOGGED_WRITES_PREFIX)
-            && let Some(member) = rest.strip_suffix(UNLOGGED_WRITES_SUFFIX)
-        {
-            let member = member.to_owned();
-            candidates.push(Self::UnloggedWrites { member });
-        }
-
-        for defect in UpstreamDefect::ALL {
-            if let Some((member, _)) = sentence.rsplit_once(&format!(" {defect} ")) {
-                let member = member.to_owned();
-                candidates.push(Self::FaultyUpstream { member, defect });
-            }
-        }
-
-        let known = candidates.into_iter().find(|cause| cause.to_string() == sentence);
-        known.unwrap_or(Self::Unknown(sentence))
-    }
-}
-
-const UNLOGGED_WRITES_PREFIX: &str = "a session on ";
-const UNLOGGED_WRITES_SUFFIX: &str = " turned off sql_log_bin, as a dump does";
 
 impl fmt::Display for Unverified {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -83,26 +58,89 @@ impl fmt::Display for Unverified {
             Self::UnloggedWritesOnSource => {
                 f.write_str("a session on the source turned off sql_log_bin (verify the source first)")
             }
-            Self::UnloggedWrites { member } => write!(f, "{UNLOGGED_WRITES_PREFIX}{member}{UNLOGGED_WRITES_SUFFIX}"),
-            Self::Unknown(sentence) => f.write_str(sentence),
+            Self::UnloggedWrites { member } => {
+                write!(f, "a session on {member} turned off sql_log_bin, as a dump does")
+            }
+            Self::Other { sentence, .. } => f.write_str(sentence),
         }
     }
 }
 
-impl Serialize for Unverified {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
+/// The two fields in which a record has an `Option<Unverified>`.
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    /// The outer `None` is a missing field, and the inner one is null.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    unverified: Option<Option<String>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    unverified_cause: Option<Value>,
+}
+
+fn present<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Option<String>>, D::Error> {
+    Option::deserialize(deserializer).map(Some)
+}
+
+impl Stored {
+    fn of(why: Option<&Unverified>) -> Self {
+        let cause = match why {
+            Some(Unverified::Other { cause, .. }) => cause.clone(),
+            Some(known) => serde_json::to_value(known).ok(),
+            None => None,
+        };
+        Self {
+            unverified: Some(why.map(Unverified::to_string)),
+            unverified_cause: cause,
+        }
+    }
+
+    fn read(self) -> Option<Unverified> {
+        let sentence = self.unverified.flatten()?;
+        let cause = self.unverified_cause;
+
+        // A cause with a field that we do not know must be written back whole.
+        let known = cause.as_ref().and_then(|cause| Unverified::deserialize(cause).ok());
+        let is_whole = |known: &Unverified| serde_json::to_value(known).ok() == cause;
+        Some(known.filter(is_whole).unwrap_or(Unverified::Other { sentence, cause }))
     }
 }
 
-impl<'de> Deserialize<'de> for Unverified {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        String::deserialize(deserializer).map(Self::from_stored)
+/// The stored form of `Topology::unverified`, which is left out if there is no suspicion.
+pub(super) mod in_topology {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    use super::{Stored, Unverified};
+
+    pub(crate) fn serialize<S: Serializer>(why: &Option<Unverified>, serializer: S) -> Result<S::Ok, S::Error> {
+        why.as_ref().map(|why| Stored::of(Some(why))).serialize(serializer)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Unverified>, D::Error> {
+        Stored::deserialize(deserializer).map(Stored::read)
+    }
+}
+
+/// The stored form of `Link::unverified`, which is null if there is no suspicion. A link of 0.3.0 lacks the field.
+pub(super) mod in_link {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    use super::{Stored, Unverified};
+
+    pub(crate) fn serialize<S: Serializer>(why: &Option<Unverified>, serializer: S) -> Result<S::Ok, S::Error> {
+        Stored::of(why.as_ref()).serialize(serializer)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Unverified>, D::Error> {
+        let stored = Stored::deserialize(deserializer)?;
+        if stored.unverified.is_none() {
+            return Ok(Some(Unverified::OriginUnrecorded));
+        }
+        Ok(stored.read())
     }
 }
 
 /// Why a member's data or binary log may not be its cluster's, so that a standby must not replicate from it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum UpstreamDefect {
     /// `verify` has found rows that differ.
     RowsDiffer,
@@ -110,10 +148,6 @@ pub enum UpstreamDefect {
     ErrantTransactions,
     /// It may not have applied or logged every transaction.
     MissingTransactions,
-}
-
-impl UpstreamDefect {
-    const ALL: [Self; 3] = [Self::RowsDiffer, Self::ErrantTransactions, Self::MissingTransactions];
 }
 
 /// Writes the words that follow the member's name.
@@ -131,54 +165,68 @@ impl fmt::Display for UpstreamDefect {
 mod tests {
     use serde_json::{from_value, json, to_value};
 
-    use super::{Unverified, UpstreamDefect};
+    use super::*;
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Record {
+        #[serde(flatten, with = "in_topology")]
+        why: Option<Unverified>,
+    }
+
+    fn read(stored: &Value) -> Option<Unverified> {
+        from_value::<Record>(stored.clone()).unwrap().why
+    }
+
+    fn write(why: Option<Unverified>) -> Value {
+        to_value(Record { why }).unwrap()
+    }
 
     #[test]
-    fn each_cause_is_stored_as_a_sentence() {
-        let faulty = |defect| Unverified::FaultyUpstream {
-            member: "db2".into(),
-            defect,
+    fn each_cause_is_read_from_its_code_whatever_the_sentence_says() {
+        let faulty = |defect, code| {
+            let member = "db2".into();
+            let stored = json!({"code": "faulty_upstream", "member": "db2", "defect": code});
+            (Unverified::FaultyUpstream { member, defect }, stored)
         };
         let cases = [
-            (
-                Unverified::OriginUnrecorded,
-                "an older agent has not recorded its origin",
-            ),
-            (Unverified::NotCloned, "it is not a clone"),
-            (Unverified::CloneAbandoned, "its clone was given up"),
-            (
-                faulty(UpstreamDefect::RowsDiffer),
-                "db2 was found to differ while the standby replicated from it",
-            ),
-            (
-                faulty(UpstreamDefect::ErrantTransactions),
-                "db2 had errant transactions while the standby replicated from it",
-            ),
-            (
-                faulty(UpstreamDefect::MissingTransactions),
-                "db2 may have left out transactions while the standby replicated from it",
-            ),
-            (
-                Unverified::UpstreamReplaced,
-                "it replicated from a server that was replaced before its data could be checked",
-            ),
+            (Unverified::OriginUnrecorded, json!({"code": "origin_unrecorded"})),
+            (Unverified::NotCloned, json!({"code": "not_cloned"})),
+            (Unverified::CloneAbandoned, json!({"code": "clone_abandoned"})),
+            faulty(UpstreamDefect::RowsDiffer, "rows_differ"),
+            faulty(UpstreamDefect::ErrantTransactions, "errant_transactions"),
+            faulty(UpstreamDefect::MissingTransactions, "missing_transactions"),
+            (Unverified::UpstreamReplaced, json!({"code": "upstream_replaced"})),
             (
                 Unverified::UnloggedWritesOnSource,
-                "a session on the source turned off sql_log_bin (verify the source first)",
+                json!({"code": "unlogged_writes_on_source"}),
             ),
             (
                 Unverified::UnloggedWrites { member: "db1".into() },
-                "a session on db1 turned off sql_log_bin, as a dump does",
-            ),
-            (
-                Unverified::Unknown("db2 was found to differ twice".into()),
-                "db2 was found to differ twice",
+                json!({"code": "unlogged_writes", "member": "db1"}),
             ),
         ];
 
-        for (cause, sentence) in cases {
-            assert_eq!(to_value(&cause).unwrap(), json!(sentence));
-            assert_eq!(from_value::<Unverified>(json!(sentence)).unwrap(), cause);
+        for (why, cause) in cases {
+            let stored = json!({"unverified": why.to_string(), "unverified_cause": cause});
+            assert_eq!(write(Some(why.clone())), stored);
+            assert_eq!(
+                read(&json!({"unverified": "reworded", "unverified_cause": cause})),
+                Some(why)
+            );
+        }
+        assert_eq!((write(None), read(&json!({}))), (json!({}), None));
+    }
+
+    #[test]
+    fn the_cause_of_another_release_is_shown_and_kept() {
+        for stored in [
+            json!({"unverified": "it is odd"}),
+            json!({"unverified": "it is odd", "unverified_cause": {"code": "newer", "table": "t"}}),
+            json!({"unverified": "it is odd", "unverified_cause": {"code": "not_cloned", "table": "t"}}),
+        ] {
+            let why = read(&stored);
+            assert_eq!(why.as_ref().unwrap().to_string(), "it is odd");
+            assert_eq!(write(why), stored);
         }
     }
 }

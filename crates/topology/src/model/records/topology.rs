@@ -86,7 +86,7 @@ pub struct Topology {
     pub verification: BTreeMap<String, Verification>,
     /// Why the replicas' data may differ from the primary's. While this is set, a replica is unverified until it has
     /// been compared or cloned. A standby has [`Link::unverified`] instead.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(flatten, with = "crate::model::unverified::in_topology")]
     pub unverified: Option<Unverified>,
     /// The fields of other releases.
     #[serde(flatten)]
