@@ -749,6 +749,7 @@ fn readiness_uses_the_limits_of_the_candidates() {
     let limited = |cooldowns: [u64; 2], max_lag_ms| {
         primary().with(|w| {
             w.topology().reason = Reason::MysqlDown;
+            w.topology().failed_over_at = Some(Wall::default());
             for (name, cooldown_ms) in ["db2", "db3"].into_iter().zip(cooldowns) {
                 let agent = &mut w.view.snapshot.agents.get_mut(name).unwrap().record;
                 agent.limits = Limits {
