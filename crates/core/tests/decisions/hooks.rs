@@ -8,7 +8,7 @@ use fixtures::world::{
 use mysql_ha_core::context::Context;
 use mysql_ha_core::hooks::events::{Call, Event, HookTracker};
 use mysql_ha_core::model::reason::Reason;
-use mysql_ha_core::model::records::{MemberState, PrePromoteRecord, Progress};
+use mysql_ha_core::model::records::{MemberState, PrePromoteRecord, Progress, Stance};
 use mysql_ha_core::model::results::{Answer, HookRun};
 use mysql_ha_core::model::rule::Rule;
 use mysql_ha_core::model::server::Process;
@@ -394,7 +394,7 @@ fn failover_failed_runs_on_one_agent() {
     assert_eq!(after(&mut world, &mut tracker, T * 20), None, "db2 is also a candidate");
     let (mut tracker, mut world) = (HookTracker::default(), lost("db2"));
     let leader = &mut world.view.snapshot.agents.get_mut("db3").unwrap().record;
-    (leader.reason, leader.rule) = (Reason::Electing, "AwaitHook".into());
+    (leader.reason, leader.stance) = (Reason::Electing, Some(Stance::AwaitsHook));
     assert_eq!(after(&mut world, &mut tracker, Duration::ZERO), None);
     assert_eq!(
         after(&mut world, &mut tracker, T),
