@@ -148,9 +148,11 @@ fn a_later_version_may_add_or_drop_fields_of_agent_json() {
         state,
         AgentState {
             fence: Some(FenceState::Begun),
+            unknown: serde_json::from_str(r#"{"new": 1}"#).unwrap(),
             ..AgentState::default()
         }
     );
+    assert_eq!(serde_json::to_value(&state).unwrap()["new"], 1);
 }
 
 #[test]
