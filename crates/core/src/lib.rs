@@ -8,6 +8,7 @@
 #![allow(rustdoc::private_intra_doc_links)]
 
 pub mod admin;
+pub mod admission;
 pub mod context;
 pub mod controller;
 pub mod decision;

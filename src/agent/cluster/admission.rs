@@ -9,6 +9,7 @@ use tracing::warn;
 
 use crate::agent::shared::{Shared, now};
 use crate::zookeeper::registration::session_expiry_wait;
+use mysql_ha_core::admission::{Admission, Verdict};
 use mysql_ha_core::model::format;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
@@ -19,27 +20,19 @@ const OTHER_SITE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The check before an agent's first registration. An unregistered agent makes no decisions.
 #[derive(Debug)]
-pub(super) struct Admission {
+pub(super) struct AdmissionCheck {
     pub shared: Shared,
     pub snapshot: watch::Receiver<Arc<ClusterSnapshot>>,
     /// The agent must take over its predecessor's lease, and has no time to wait for another site.
     pub has_inherited_lease: bool,
 }
 
-/// The agents of both sites that are too old.
-struct Sighting {
-    why: Message,
-    /// The sum of their nodes' versions.
-    writes: i64,
-    agents: i64,
-}
-
-impl Admission {
+impl AdmissionCheck {
     /// Returns once no agent that is too old is in sight. `session_timeout` is the granted one.
     ///
     /// # Errors
     /// Such an agent is alive: it keeps writing its node, or the node has outlasted a dead agent's session.
-    pub(super) async fn check(mut self, session_timeout: Duration) -> Result<(), Message> {
+    pub(super) async fn run(mut self, session_timeout: Duration) -> Result<(), Message> {
         let config = self.shared.config.borrow().clone();
 
         // Only a fact may refuse, so the agent starts if a site cannot be read in time.
@@ -51,21 +44,21 @@ impl Admission {
             let _ = timeout(OTHER_SITE_TIMEOUT, self.other_site_is_read()).await;
         }
 
-        let Some(first) = self.sighting() else {
-            return Ok(());
-        };
-        warn!(event = "too_old", "waiting to see whether it still runs: {}", first.why);
-
-        let deadline = now() + session_expiry_wait(session_timeout);
-        while let Some(latest) = self.sighting() {
-            // Each agent may have had one write in flight when it died.
-            let is_refreshed = latest.writes > first.writes + first.agents;
-            if is_refreshed || now() >= deadline {
-                return Err(latest.why);
+        let mut admission = Admission::new(session_expiry_wait(session_timeout));
+        let mut has_warned = false;
+        loop {
+            let own = self.snapshot.borrow().clone();
+            let other = self.shared.server.inspect(|server| server.remote.cluster.clone());
+            match admission.observe([&own, &other], now()) {
+                Verdict::Admit => return Ok(()),
+                Verdict::Refuse(why) => return Err(why),
+                Verdict::Wait(why) if !has_warned => {
+                    warn!(event = "too_old", "waiting to see whether it still runs: {why}");
+                    has_warned = true;
+                }
+                Verdict::Wait(_) => sleep(POLL_INTERVAL).await,
             }
-            sleep(POLL_INTERVAL).await;
         }
-        Ok(())
     }
 
     /// Returns once the linked cluster has been read, or at once if there is none.
@@ -79,21 +72,5 @@ impl Admission {
         while self.shared.server.inspect(|server| server.remote.read_at.is_none()) {
             sleep(POLL_INTERVAL).await;
         }
-    }
-
-    fn sighting(&self) -> Option<Sighting> {
-        let own = self.snapshot.borrow().clone();
-        let other = self.shared.server.inspect(|server| server.remote.cluster.clone());
-
-        let mut sighting = Sighting {
-            why: format::describe_too_old(&own).or_else(|| format::describe_too_old(&other))?,
-            writes: 0,
-            agents: 0,
-        };
-        for (_, agent) in format::too_old_agents(&own).chain(format::too_old_agents(&other)) {
-            sighting.writes += i64::from(agent.version);
-            sighting.agents += 1;
-        }
-        Some(sighting)
     }
 }

@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error};
 
-use super::admission::Admission;
+use super::admission::AdmissionCheck;
 use super::renewal::RenewalTask;
 use crate::agent::effects::executors::{ZookeeperExecutor, write_archive_records};
 use crate::agent::shared::{BusyFlag, Shared};
@@ -88,7 +88,7 @@ impl Coordination {
             registration: registration.clone(),
             writer: writer.clone(),
             snapshot: viewer.view(),
-            admission: Some(Admission {
+            admission: Some(AdmissionCheck {
                 shared: shared.clone(),
                 snapshot: viewer.view(),
                 has_inherited_lease,

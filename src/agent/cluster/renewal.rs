@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
-use super::admission::Admission;
+use super::admission::AdmissionCheck;
 use crate::agent::shared::{ServerCell, Shared, now};
 use crate::os::clock;
 use crate::os::files::lease_file::LeaseFile;
@@ -48,7 +48,7 @@ pub struct RenewalTask {
     /// Creates the directories.
     pub writer: Writer,
     /// The check that precedes the first registration, until it has run.
-    pub(super) admission: Option<Admission>,
+    pub(super) admission: Option<AdmissionCheck>,
     /// Stops the agent if another agent has its name, or is too old.
     pub fatal: mpsc::Sender<SubcommandError>,
     /// The session in which the agent last registered.
@@ -110,7 +110,7 @@ impl RenewalTask {
             return;
         };
 
-        if let Err(why) = admission.check(granted).await {
+        if let Err(why) = admission.run(granted).await {
             let _ = self.fatal.send(SubcommandError::new(Exit::Refused, why)).await;
             std::future::pending::<()>().await;
         }

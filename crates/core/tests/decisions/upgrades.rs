@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use fixtures::reports::status;
 use fixtures::world::{NOW, T, World, primary, write};
+use mysql_ha_core::admission::{Admission, Verdict};
 use mysql_ha_core::model::action::{Op, Path, Record};
 use mysql_ha_core::model::format::{self, CURRENT, OLDEST};
 use mysql_ha_core::model::records::{Stance, Topology};
 use mysql_ha_core::model::remote::RemoteView;
-use mysql_ha_core::model::snapshot::{TooOld, UnreadableAgent};
+use mysql_ha_core::model::snapshot::{ClusterSnapshot, TooOld, UnreadableAgent};
 use mysql_ha_core::model::time::Wall;
 use mysql_ha_core::readiness::Ages;
 use mysql_ha_core::report::agent_record::agent_record;
@@ -104,6 +105,50 @@ fn status_names_the_release_to_pass_through() {
     let shown = problems[0].to_string();
     assert!(shown.starts_with("db3: the agent is too old (0.3.0)"), "{shown}");
     assert!(shown.ends_with("to 0.4.0 first"), "{shown}");
+}
+
+/// Returns a site whose agents are too old, with the versions of their nodes.
+fn old_site(versions: &[(&str, i32)]) -> ClusterSnapshot {
+    let mut snapshot = ClusterSnapshot::default();
+    for (name, version) in versions {
+        let agent = UnreadableAgent::TooOld(TooOld {
+            release: "0.3.0".into(),
+            version: *version,
+        });
+        snapshot.unreadable_agents.insert((*name).to_owned(), agent);
+    }
+    snapshot
+}
+
+#[test]
+fn stopped_agents_of_a_site_that_is_read_late_do_not_refuse_a_start() {
+    let mut admission = Admission::new(T);
+    let own = old_site(&[("db1", 7), ("db2", 7)]);
+    let other = old_site(&[("db1", 900)]);
+    let none = old_site(&[]);
+
+    let later = NOW + T / 2;
+    let last_write = old_site(&[("db1", 8), ("db2", 8)]);
+    for (sites, now) in [
+        ([&own, &none], NOW),
+        ([&last_write, &other], later),
+        ([&none, &other], NOW + T),
+    ] {
+        assert!(matches!(admission.observe(sites, now), Verdict::Wait(_)));
+    }
+    assert_eq!(admission.observe([&none, &none], later + T), Verdict::Admit);
+}
+
+#[test]
+fn a_node_that_is_refreshed_or_outlasts_a_session_refuses_a_start() {
+    let none = old_site(&[]);
+    for (version, now) in [(9, NOW), (7, NOW + T)] {
+        let mut admission = Admission::new(T);
+        admission.observe([&old_site(&[("db1", 900)]), &old_site(&[("db5", 7)])], NOW);
+
+        let verdict = admission.observe([&none, &old_site(&[("db5", version)])], now);
+        assert!(matches!(verdict, Verdict::Refuse(why) if why.text().contains("on db5 is too old")));
+    }
 }
 
 /// Returns a reading of the other site. Its db3 has an agent that is too old if `has_old_agent`.

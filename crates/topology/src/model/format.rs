@@ -65,7 +65,13 @@ pub fn is_understood(snapshot: &ClusterSnapshot, format: u32) -> bool {
 /// Describes the problem with an `agent` that is too old. `subject` begins the sentence.
 #[must_use]
 pub fn describe(subject: &str, agent: &TooOld) -> Message {
-    Message::new(format!("{subject} is too old ({}) for this release", agent.release)).with_hint(format!(
+    // A build has the version of the release that it precedes.
+    let release = if agent.release == OLDEST_RELEASE {
+        format!("a build before {OLDEST_RELEASE}")
+    } else {
+        agent.release.clone()
+    };
+    Message::new(format!("{subject} is too old ({release}) for this release")).with_hint(format!(
         "upgrade every agent that is older than {OLDEST_RELEASE} to {OLDEST_RELEASE} first"
     ))
 }
@@ -82,11 +88,17 @@ pub fn too_old_agents(snapshot: &ClusterSnapshot) -> impl Iterator<Item = (&Stri
 #[must_use]
 pub fn describe_too_old(snapshot: &ClusterSnapshot) -> Option<Message> {
     let (name, agent) = too_old_agents(snapshot).next()?;
+    Some(describe_member(snapshot, name, agent))
+}
+
+/// Describes the `agent` on member `name`, which is too old.
+#[must_use]
+pub fn describe_member(snapshot: &ClusterSnapshot, name: &str, agent: &TooOld) -> Message {
     let subject = match snapshot.topology.record() {
         Some(topology) => format!("the agent on {name} of cluster {}", topology.cluster),
         None => format!("the agent on {name}"),
     };
-    Some(describe(&subject, agent))
+    describe(&subject, agent)
 }
 
 /// Returns whether the cluster has already had a supported agent on member `name`. That agent may restart beside one
