@@ -100,7 +100,12 @@ pub(super) fn member_identity() -> String {
     let name = environment::name();
     let domain = environment::variable("MYSQL_HA_DOMAIN").unwrap_or_default();
     let secret = files::read(Password::Agent.secret_file()).unwrap_or_default();
-    sha256(&format!("{name}{domain}\n{secret}"))
+    identity(&format!("{name}{domain}"), &secret)
+}
+
+/// Returns the identity of the member at `host`, given the content of the secret's `agent-password`.
+pub(super) fn identity(host: &str, secret: &str) -> String {
+    sha256(&format!("{host}\n{secret}"))
 }
 
 fn sha256(text: &str) -> String {

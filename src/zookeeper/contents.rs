@@ -163,13 +163,13 @@ fn fallback_record<T>(
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use mysql_ha_core::model::snapshot::UnreadableAgent;
 
     const LEASE: &str = r#"{"name": "db1", "epoch": 1, "sequence": 5, "ttl_ms": 10000, "opened": true}"#;
 
-    fn data(text: &str, created: i64, version: i32) -> Answer {
+    pub(crate) fn data(text: &str, created: i64, version: i32) -> Answer {
         Answer::Data(
             text.as_bytes().to_vec(),
             Stat {

@@ -12,6 +12,8 @@ pub(crate) mod fleet;
 pub mod lease_keeper;
 pub mod registration;
 mod removal;
+#[cfg(test)]
+mod stored_tests;
 pub mod viewer;
 pub mod writer;
 

@@ -13,4 +13,5 @@ mod probe;
 mod settings;
 mod state_files;
 mod state_import;
+mod stored_state;
 mod tiers;

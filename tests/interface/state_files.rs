@@ -17,7 +17,7 @@ use mysql_ha_core::local_state::DurableState;
 use mysql_ha_core::model::facts::ServerFacts;
 use mysql_ha_core::model::high_water_mark::HighWaterMark;
 use mysql_ha_core::model::records::Mode;
-use mysql_ha_core::model::rejoin::{CloneRecord, RejoinRequest};
+use mysql_ha_core::model::rejoin::CloneRecord;
 use mysql_ha_core::model::server::Server;
 use mysql_ha_core::model::time::Moment;
 use mysql_ha_core::model::view::LocalLease;
@@ -83,23 +83,15 @@ fn names_and_formats_are_stable_and_remove_all_leaves_nothing() {
     );
     let marker = "set by 'mysql-ha-agent fence', removed by 'mysql-ha-agent unfence'\n";
     round_trip(manual_fence(dir), "fenced_by_hand", marker);
-    let request = RejoinRequest {
-        operation: "op".into(),
-        clone: true,
-        allow_data_loss: false,
-        data_complete: false,
-        from: None,
-        epoch: None,
-    };
     round_trip(
         rejoin_request(dir),
         "rejoin.json",
-        &serde_json::to_string(&request).unwrap(),
+        r#"{"operation":"op","clone":true,"allow_data_loss":true,"data_complete":true,"from":"db2","epoch":7}"#,
     );
     round_trip(
         clone_state(dir),
         "copy.json",
-        &serde_json::to_string(&CloneRecord::unknown()).unwrap(),
+        r#"{"operation":"op","donor":"db2","attempt":2,"life":"boot/7/9","before":"earlier","dropped":true}"#,
     );
     let start = round_trip(
         started_on(dir),

@@ -94,7 +94,7 @@ fn every_suite_is_in_the_full_tier() {
         .run(&["--full", "--list"])
         .output
         .replace("--release ", "");
-    let not_suites = ["support", "fixtures", "oracle", "generated", "router"];
+    let not_suites = ["support", "fixtures", "oracle", "generated", "router", "stored"];
 
     for parent in [
         "tests",

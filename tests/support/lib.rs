@@ -44,6 +44,7 @@ mod sites;
 mod sql;
 pub mod stalled_client;
 pub mod statistics;
+pub mod stored;
 mod subcommands;
 pub mod sysbench;
 mod systemd;

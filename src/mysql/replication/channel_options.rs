@@ -363,6 +363,20 @@ pub(crate) async fn offers_tls(connection: &mut Connection) -> Result<bool, Mysq
 mod tests {
     use super::*;
 
+    #[test]
+    fn the_stored_options_of_every_release_open() {
+        for (commit, scene) in support::stored::scenes("state/promoted") {
+            let text = &scene.files["channel.json"];
+            let options: ChannelOptions = serde_json::from_str(text).expect(&commit);
+            assert_eq!(options.values["SOURCE_COMPRESSION_ALGORITHMS"], "zstd", "{commit}");
+            support::stored::assert_no_value_lost(&commit, text, &serde_json::to_string(&options).unwrap());
+
+            for name in options.values.keys() {
+                assert!(OPTIONS.iter().any(|(option, ..)| option == name), "{name} of {commit}");
+            }
+        }
+    }
+
     fn options(values: &[(&str, &str)]) -> ChannelOptions {
         let values = values
             .iter()

@@ -372,3 +372,20 @@ fn xid_literal(row: &Row) -> Option<String> {
     let (global, branch) = hex.split_at_checked(global_bytes * 2)?;
     Some(format!("X'{global}', X'{branch}', {}", row.number("formatID")?))
 }
+
+#[cfg(test)]
+mod tests {
+    use support::stored;
+
+    use super::*;
+
+    #[test]
+    fn the_stored_settings_of_every_release_open() {
+        for (commit, scene) in stored::scenes("state/restoring") {
+            let text = &scene.files["restore.json"];
+            let original: Original = serde_json::from_str(text).expect(&commit);
+            assert_eq!(original.variables["server_id"], "3", "{commit}");
+            stored::assert_no_value_lost(&commit, text, &serde_json::to_string(&original).unwrap());
+        }
+    }
+}

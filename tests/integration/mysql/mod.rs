@@ -22,5 +22,6 @@ mod probe;
 mod quoting;
 mod roles;
 mod stop;
+mod stored;
 mod tls;
 mod xa;

@@ -521,7 +521,7 @@ async fn reads_unsupported_settings() {
     );
 }
 
-async fn facts_of(server: &Server) -> ServerFacts {
+pub(crate) async fn facts_of(server: &Server) -> ServerFacts {
     match reading(server).await {
         Reading::Facts(facts) => *facts,
         Reading::Unsupported(why) => panic!("{why}"),

@@ -103,6 +103,11 @@ impl Container {
         self.folder.join("data")
     }
 
+    /// Returns the volume that is mounted at `/var/lib/mysql-ha-agent`.
+    pub fn state_directory(&self) -> PathBuf {
+        self.folder.join("state")
+    }
+
     /// Gives a stopped container new volumes.
     pub fn empty_volumes(&self) {
         for volume in VOLUMES {
@@ -146,7 +151,8 @@ impl Container {
         self.subcommand_with_input(args, Stdio::null()).await
     }
 
-    pub(super) async fn subcommand_with_input(&self, args: &[&str], input: Stdio) -> CommandOutput {
+    /// Like [`Self::subcommand`], with `input` on stdin.
+    pub async fn subcommand_with_input(&self, args: &[&str], input: Stdio) -> CommandOutput {
         let mut command = tokio::process::Command::new(engine_script());
         command.arg("exec").arg(&self.folder).arg("mysql-ha-agent").args(args);
         command.stdin(input).kill_on_drop(true);
