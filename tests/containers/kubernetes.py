@@ -166,16 +166,10 @@ def assert_settings(cluster):
 
 
 def an_upgrade_of_the_chart_only_switches_over(_):
-    markers = {".mysql-ha-owner", ".mysql-ha-incomplete", ".mysql-ha-restored", "rotating"}
-
     def deploy(source, *options):
-        run("helm", "upgrade", "--install", "legacy", source / "packaging/chart", "--values", release.values, "--set=restore=volumes", *options)
-        kubectl("rollout", "status", "statefulset/legacy", "--timeout=6m")
+        run("helm", "upgrade", "--install", "upgraded", source / "packaging/chart", "--values", release.values, "--set=restore=volumes", *options)
+        kubectl("rollout", "status", "statefulset/upgraded", "--timeout=6m")
         release.settle()
-
-    def state_files(member):
-        names = release.execute(member, "ls", "-A", "/var/lib/mysql", "/var/lib/mysql-ha-agent/config").split()
-        return set(names) & {*markers, ".mysql-ha-state"}
 
     def identities():
         """Returns what an erasure or a clone would change."""
@@ -185,9 +179,8 @@ def an_upgrade_of_the_chart_only_switches_over(_):
     def pod_ids():
         return {pod["metadata"]["uid"] for pod in release.pods().values()}
 
-    with Release("legacy") as release:
-        deploy(WORK / "legacy", "--set=agent.image.tag=legacy")
-        assert all(state_files(member) == {".mysql-ha-owner"} for member in release.members)
+    with Release("upgraded") as release:
+        deploy(WORK / "previous", "--set=agent.image.tag=previous")
 
         with Workload(release) as workload:
             before, old_pods, since = release.causes(), pod_ids(), time.time()
@@ -196,10 +189,9 @@ def an_upgrade_of_the_chart_only_switches_over(_):
             deploy(TOP, "--values", node.write("settings.json", {"mysql": {"config": SETTINGS}}))
             release.await_stage("running")
             assert not old_pods & pod_ids()
-            wait_for("the markers are gone", lambda: all(state_files(it) == {".mysql-ha-state"} for it in release.members), 30)
 
-            # `restore` is still set, and no marker protects the volume any longer.
-            kubectl("delete", "pod", "legacy-2")
+            # `restore` is still set, and only the state file protects the volume.
+            kubectl("delete", "pod", "upgraded-2")
             release.settle()
             print(f"the upgraded release: {workload.verify()}")
 

@@ -11,7 +11,7 @@ from harness import MYSQL_VERSION, run, spawn, wait_for
 ADDRESS = "10.99.0.1"
 PODS = "10.99.0.0/24"
 STATE = Path("/run/kubernetes")
-IMAGES = ["localhost/mysql-ha-agent:test", "localhost/mysql-ha-agent:legacy", f"localhost/mysql:{MYSQL_VERSION}", "localhost/zookeeper:test"]
+IMAGES = ["localhost/mysql-ha-agent:test", "localhost/mysql-ha-agent:previous", f"localhost/mysql:{MYSQL_VERSION}", "localhost/zookeeper:test"]
 IMAGES += ["localhost/prom/mysqld-exporter:test"]
 
 

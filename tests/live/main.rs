@@ -79,6 +79,7 @@ mod undo;
 mod undone_fences;
 mod units;
 mod unmanaged;
+mod upgrades;
 mod verify;
 mod warnings;
 mod zones;

@@ -1,15 +1,11 @@
 //! Agents that stop and start again.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use mysql_async::prelude::Queryable;
 use mysql_ha_agent::zookeeper::archive::MAX_INCIDENTS;
-use support::test_bed::{
-    LIMIT, TestBed, at_rest, epoch, lossless, nothing_happened, renewed, steady_state_published, two_leases_pass,
-};
-use support::{Cluster, Kind, Sandbox, WriterOptions, binary, repository, run, wait_for};
+use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, nothing_happened, renewed, two_leases_pass};
+use support::{Cluster, Kind, run, wait_for};
 use zookeeper_client::{Acls, CreateMode};
 
 /// A killed agent that restarts in time takes over its lease. No role changes and no write fails.
@@ -116,106 +112,12 @@ fn agents_restarted_one_by_one_while_a_replica_is_down() {
     });
 }
 
-/// Returns `MYSQL_HA_AGENT_PREVIOUS`, or else the release that `tests/support/previous` builds.
-pub(crate) fn previous_version() -> PathBuf {
-    let previous = match std::env::var_os("MYSQL_HA_AGENT_PREVIOUS") {
-        Some(path) => PathBuf::from(path),
-        None => {
-            let built = Command::new(repository().join("tests/support/previous"))
-                .output()
-                .expect("the script runs");
-            assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
-            PathBuf::from(String::from_utf8_lossy(&built.stdout).trim_end())
-        }
-    };
-    let [old, new] = [&previous, &binary()].map(|program| {
-        let output = Command::new(program)
-            .arg("--version")
-            .output()
-            .expect("the binary runs");
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8_lossy(&output.stdout).trim_end().to_owned()
-    });
-    assert_ne!(old, new, "an upgrade to the same build proves nothing");
-    println!("upgrading from {old} to {new}");
-    previous
-}
-
-/// Starts a cluster in which every agent and guard runs `program`.
-async fn start_with(sandbox: &Sandbox, program: &Path) -> TestBed {
-    let options = lossless().standalone().set("*", "zookeeper.session_timeout", "6s");
-    let cluster = Cluster::start(sandbox, options).await;
-    for host in &cluster.hosts {
-        host.start_build(Kind::Guard, program);
-        host.start_build(Kind::Agent, program);
-    }
-    TestBed::with_running_agents(cluster, WriterOptions::default()).await
-}
-
-/// Restarts the guard and the agent of `host` with the binary under test.
-pub(crate) async fn upgrade(cluster: &Cluster, host: &str) {
-    let node = format!("agents/{host}");
-    let old = instance_of(cluster, &node).await;
-    for kind in [Kind::Guard, Kind::Agent] {
-        cluster.host(host).stop(kind).await;
-        cluster.host(host).start(kind);
-    }
-    wait_for("the new agent has registered", LIMIT, async || {
-        let new = instance_of(cluster, &node).await;
-        if new != old {
-            Ok(())
-        } else {
-            Err(format!("the instance is {new}"))
-        }
-    })
-    .await;
-}
-
-/// Upgrades from the previous release host by host, under writes.
-#[test]
-#[ignore = "needs servers"]
-fn rolling_upgrade_changes_no_role_and_fails_no_write() {
-    let previous = previous_version();
-    run("rolling_upgrade", async |sandbox| {
-        let bed = start_with(&sandbox, &previous).await;
-        let before = epoch(&bed.cluster).await;
-        for host in ["db3", "db2", "db1"] {
-            upgrade(&bed.cluster, host).await;
-            // Longer than a lease, so that the mixed versions have to work together.
-            renewed(&bed.cluster, 25).await;
-        }
-        at_rest(&bed.cluster, "db1").await;
-        nothing_happened(bed, before).await;
-    });
-}
-
-/// Only db2 is upgraded. The role moves to it and back, and then an agent of each version takes part in an election.
-#[test]
-#[ignore = "needs servers"]
-fn rolling_upgrade_in_progress_allows_switchovers_and_a_failover() {
-    let previous = previous_version();
-    run("mixed_versions", async |sandbox| {
-        let bed = start_with(&sandbox, &previous).await;
-        upgrade(&bed.cluster, "db2").await;
-        steady_state_published(&bed.cluster, "db1", &["db2", "db3"]).await;
-        for (target, replicas) in [("db2", ["db1", "db3"]), ("db1", ["db2", "db3"])] {
-            bed.cluster.subcommand("db2", &["promote", target]).await.expect_code(0);
-            at_rest(&bed.cluster, target).await;
-            steady_state_published(&bed.cluster, target, &replicas).await;
-        }
-        bed.cluster.subcommand("db2", &["status"]).await.expect_code(0);
-        bed.cluster.host("db1").kill(Kind::Mysqld);
-        bed.failed_over_from("db1").await;
-        bed.end().await;
-    });
-}
-
 async fn instance(cluster: &Cluster) -> String {
     instance_of(cluster, "master").await
 }
 
 /// Waits until `node` exists, and returns the agent instance that created it.
-async fn instance_of(cluster: &Cluster, node: &str) -> String {
+pub(crate) async fn instance_of(cluster: &Cluster, node: &str) -> String {
     let record = wait_for(&format!("{node} exists"), LIMIT, async || {
         cluster.tree.get(node).await?.ok_or_else(|| "it is missing".to_owned())
     })

@@ -34,7 +34,8 @@ async fn verify(cluster: &Cluster, options: &str) -> CommandOutput {
     output
 }
 
-async fn unlogged(cluster: &Cluster, name: &str, statement: &str) {
+/// Runs `statement` on one server, behind the back of replication and of its agent.
+pub(crate) async fn unlogged(cluster: &Cluster, name: &str, statement: &str) {
     let host = cluster.host(name);
     let restore = format!(
         "SET GLOBAL super_read_only = {}",

@@ -10,7 +10,7 @@ mod reads;
 mod relay_log;
 mod setup;
 mod takeover;
-mod versions;
+mod upgrades;
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! A rolling upgrade of both sites, with a disaster in the middle (`docs/guides/standby.md#upgrade-both-sites`).
+//! A rolling upgrade of both sites (`docs/guides/standby.md#upgrade-both-sites`).
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,18 +9,12 @@ use support::{Cluster, Kind, Sandbox, SiteWriters, Sites, run, wait_until_settle
 use tokio::time::sleep;
 
 use super::bed::{
-    Bed, command, command_of_build, create_accounts, drop_application, follow_line, head, options, reports, writer,
+    Bed, command, command_of_build, command_on, create_accounts, drop_application, follow_line, head, options, reports,
+    writer,
 };
-use crate::restarts::{previous_version, upgrade};
+use crate::upgrades::{CREATE_ORDERS, OperatorState, gate_opens, previous_version, start_agents, upgrade};
 
 const PROMOTE: &str = "standby promote --allow-data-loss";
-
-fn start_agents(cluster: &Cluster, program: &Path) {
-    for host in &cluster.hosts {
-        host.start_build(Kind::Guard, program);
-        host.start_build(Kind::Agent, program);
-    }
-}
 
 /// Starts both sites with the `previous` release, which also links them.
 async fn start_linked(sandbox: &Sandbox, previous: &Path) -> Bed {
@@ -28,13 +22,13 @@ async fn start_linked(sandbox: &Sandbox, previous: &Path) -> Bed {
     let sites = Sites::start(sandbox, options.clone(), options).await;
     let [east, west] = sites.both();
     drop_application(west).await;
+    east.host("db1").execute(&[CREATE_ORDERS]).await;
     start_agents(east, previous);
     start_agents(west, previous);
     at_rest(east, "db1").await;
     at_rest(west, "db4").await;
     create_accounts(east.host("db1"), west).await;
 
-    assert_too_old(west, &follow_line(east)).await;
     command_of_build(west, previous, "db4", &follow_line(east))
         .await
         .expect_code(0);
@@ -43,11 +37,6 @@ async fn start_linked(sandbox: &Sandbox, previous: &Path) -> Bed {
     let bed = Bed { sites, writers };
     bed.ready().await;
     bed
-}
-
-async fn assert_too_old(cluster: &Cluster, line: &str) {
-    let refused = command(cluster, line).await.expect_code(5);
-    assert!(refused.stderr.contains("is too old"), "{refused:?}");
 }
 
 async fn upgrade_hosts(bed: &Bed, cluster: &Cluster, hosts: &[&str]) {
@@ -68,15 +57,20 @@ async fn healthy_for(bed: &Bed, previous: &Path) {
     }
 }
 
-/// Checks that the upgrade has failed no write, and then lets east commit writes that west does not get.
+async fn assert_no_failed_write(bed: &Bed) {
+    // A write in flight counts as unknown.
+    let _paused = bed.writers.pause_between_writes().await;
+    let (_, failed, unknown) = bed.writers.so_far().counts();
+    assert_eq!((failed, unknown), (0, 0), "the upgrade failed a write");
+}
+
+/// Lets east commit writes that west does not get.
 async fn cut_off(bed: &Bed) {
-    let written = bed.writers.so_far();
-    assert_eq!(written.counts().1, 0, "the upgrade failed a write");
     bed.sites.cut();
     sleep(Duration::from_secs(4)).await;
 }
 
-/// Starts east's servers while the sites are apart, and then makes it the standby.
+/// Starts east's servers while the sites are apart, and then heals the network.
 async fn bring_east_back(bed: &mut Bed) {
     let east = &bed.sites.east;
     join_all(east.hosts.iter().map(|host| east.restart_mysqld(&host.name))).await;
@@ -92,11 +86,7 @@ async fn bring_east_back(bed: &mut Bed) {
 async fn drill(bed: Bed, previous: &Path) {
     let [east, west] = bed.sites.both();
     for cluster in [west, east] {
-        cluster
-            .wait_for_topology("the upgrade is recorded", LIMIT, |it| {
-                it["link"]["remote_outdated"] == false
-            })
-            .await;
+        gate_opens(cluster).await;
         command(cluster, "verify").await.expect_code(0);
         // The other site must see the result.
         bed.writers.wait_for_acknowledged(150).await;
@@ -108,7 +98,50 @@ async fn drill(bed: Bed, previous: &Path) {
     bed.end().await;
 }
 
-/// The old standby leader takes over at once, and the source's servers return within the minute.
+#[test]
+#[ignore = "needs root"]
+fn rolling_upgrade_keeps_the_pause_maintenance_and_findings_of_both_sites() {
+    let previous = previous_version();
+    run("standby_upgrade", async |sandbox| {
+        let bed = start_linked(&sandbox, &previous).await;
+        let [east, west] = bed.sites.both();
+
+        // The standby must not replicate from the member that is going to differ.
+        let topology = west.tree.get("topology").await.unwrap().unwrap();
+        let is_upstream = topology["link"]["feeders"].to_string().contains("db3");
+        let states = [
+            (west, OperatorState::create(west, &previous, "db6").await),
+            (
+                east,
+                OperatorState::create(east, &previous, if is_upstream { "db2" } else { "db3" }).await,
+            ),
+        ];
+
+        for (cluster, hosts) in [(east, ["db3", "db2", "db1"]), (west, ["db6", "db5", "db4"])] {
+            for host in hosts {
+                upgrade_hosts(&bed, cluster, &[host]).await;
+                for (cluster, state) in &states {
+                    state.assert_kept(cluster, &previous).await;
+                }
+            }
+            gate_opens(cluster).await;
+        }
+        assert_no_failed_write(&bed).await;
+        assert_eq!([&head(east).await.name, &head(west).await.name], ["db1", "db4"]);
+
+        for (cluster, state) in &states {
+            state.end(cluster).await;
+            command_on(cluster, &state.member, "rejoin --clone")
+                .await
+                .expect_code(0);
+        }
+        bed.ready().await;
+        command(west, "standby switchover").await.expect_code(0);
+        bed.end().await;
+    });
+}
+
+/// The sites change roles in both directions while only one of them is upgraded. Then the upgraded one is lost.
 #[test]
 #[ignore = "needs root"]
 fn rolling_upgrade_of_the_source_first_survives_a_disaster() {
@@ -119,12 +152,15 @@ fn rolling_upgrade_of_the_source_first_survives_a_disaster() {
         upgrade_hosts(&bed, east, &["db3", "db2", "db1"]).await;
         upgrade_hosts(&bed, west, &["db6"]).await;
         assert_eq!(head(west).await.name, "db4");
-        reports(east, &["a failover here needs an answer"]).await;
+        assert_no_failed_write(&bed).await;
 
-        assert_too_old(west, "standby follow --keep-data").await;
-        assert_too_old(west, "standby switchover").await;
-        let refused = command_of_build(west, &previous, "db4", "standby switchover --timeout 5s").await;
-        assert!(refused.expect_code(5).stderr.contains("is too old"));
+        bed.ready().await;
+        command_of_build(west, &previous, "db4", "standby switchover")
+            .await
+            .expect_code(0);
+        bed.ready().await;
+        command(east, "standby switchover").await.expect_code(0);
+        bed.ready().await;
 
         cut_off(&bed).await;
         east.hosts.iter().for_each(|host| host.kill(Kind::Mysqld));
@@ -134,7 +170,6 @@ fn rolling_upgrade_of_the_source_first_survives_a_disaster() {
         let [east, west] = bed.sites.both();
         command(east, "standby follow").await.expect_code(0);
         healthy_for(&bed, &previous).await;
-        assert_too_old(east, "standby switchover --timeout 5s").await;
         upgrade_hosts(&bed, west, &["db5", "db4"]).await;
         drill(bed, &previous).await;
     });
@@ -150,13 +185,13 @@ fn rolling_upgrade_of_the_standby_first_survives_a_disaster() {
         let [east, west] = bed.sites.both();
         upgrade_hosts(&bed, west, &["db4", "db5"]).await;
         healthy_for(&bed, &previous).await;
+        assert_no_failed_write(&bed).await;
 
         cut_off(&bed).await;
         for host in east.hosts.iter().chain(&east.members) {
             host.kill_all();
         }
-        let promoted = command(west, PROMOTE).await.expect_code(0);
-        assert!(promoted.stderr.contains("older than 0.4.0"), "{promoted:?}");
+        command(west, PROMOTE).await.expect_code(0);
 
         east.members.iter().for_each(|host| host.start(Kind::Zookeeper));
         start_agents(east, &previous);
