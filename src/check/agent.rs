@@ -6,6 +6,7 @@ use crate::os::clock;
 use crate::os::files::lease_file::LeaseFile;
 use crate::os::files::presence;
 use crate::store;
+use mysql_ha_core::model::format;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::platform::Remedy;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
@@ -24,6 +25,10 @@ pub(super) fn agent(config: &Config, report: &mut Report, snapshot: Option<&Clus
 /// Looks at both its process and its record in ZooKeeper. The record outlives a killed agent, and the process of a hung
 /// one still exists.
 pub(crate) fn problem(config: &Config, snapshot: Option<&ClusterSnapshot>) -> Option<Message> {
+    if let Some(why) = snapshot.and_then(|snapshot| format::why_unsupported(snapshot, &config.name)) {
+        return Some(why);
+    }
+
     let process = find_process(config);
     let is_unregistered = snapshot.is_some_and(|snapshot| !is_registered(config, snapshot));
 

@@ -130,7 +130,7 @@ async fn read_members(config: &Config) -> Vec<(String, Option<String>)> {
     let requests = config.zookeeper.hosts.iter().map(|member| async move {
         let mut single = config.clone();
         single.zookeeper.hosts = vec![member.clone()];
-        let nodes = session::open(&single)
+        let nodes = session::open_as_is(&single)
             .await
             .ok()
             .map(|tree| ephemeral_nodes(&tree.now()));

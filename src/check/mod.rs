@@ -208,7 +208,7 @@ async fn replication_account(config: &Config, report: &mut Report, facts: &Serve
 
 /// Runs the ZooKeeper rules. Returns the session for later rules, if ZooKeeper is reachable.
 async fn zookeeper(config: &Config, report: &mut Report, server: Option<&mut Server>) -> Option<Tree> {
-    let mut tree = match session::open(config).await {
+    let mut tree = match session::open_as_is(config).await {
         Ok(tree) => tree,
         Err(error) => {
             report.fail(

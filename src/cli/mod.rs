@@ -306,7 +306,7 @@ async fn standby_command(config: &Config, command: &StandbyCommand, out: &Printe
 /// the state of its local lease instead.
 async fn status_command(config: &Config, json: bool, watch: bool) -> Result<ExitCode, SubcommandError> {
     let mut tree = loop {
-        let error = match session::open(config).await {
+        let error = match session::open_as_is(config).await {
             Ok(tree) => break tree,
             Err(error) => error,
         };
@@ -344,7 +344,7 @@ async fn status_command(config: &Config, json: bool, watch: bool) -> Result<Exit
 
 /// Prints the `last` role changes.
 async fn history_command(config: &Config, out: &Printer, last: usize) -> Result<ExitCode, SubcommandError> {
-    let mut tree = session::open(config).await?;
+    let mut tree = session::open_as_is(config).await?;
 
     // One slow ZooKeeper server is not an outage. Give the session time to move to another.
     let deadline = tokio::time::Instant::now() + session::connect_timeout(config);

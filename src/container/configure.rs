@@ -105,7 +105,7 @@ fn store_missing_passwords() -> Result<(), Message> {
 /// Waits for ZooKeeper, and returns whether it has a topology. Reading needs no valid password.
 async fn cluster_exists(config: &Config) -> bool {
     loop {
-        match session::open(config).await {
+        match session::open_as_is(config).await {
             Ok(tree) => return !matches!(tree.now().topology, Node::Absent),
             Err(error) => log(error),
         }

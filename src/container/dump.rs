@@ -73,7 +73,7 @@ async fn await_turn() -> Result<(Config, Volume, Lock), SubcommandError> {
     }
     let config = observe::config().map_err(usage)?;
     let tree = loop {
-        match session::open(&config).await {
+        match session::open_as_is(&config).await {
             Ok(tree) => break tree,
             Err(error) => log(error),
         }

@@ -108,7 +108,7 @@ impl Controller {
     async fn connect(&mut self, config: &Config) -> Result<Tree, Message> {
         let tree = match self.tree.take().filter(|tree| tree.now().is_usable()) {
             Some(tree) => tree,
-            None => session::open(config).await.map_err(|error| error.message)?,
+            None => session::open_as_is(config).await.map_err(|error| error.message)?,
         };
         Ok(self.tree.insert(tree).clone())
     }

@@ -179,7 +179,7 @@ pub(super) async fn await_rejoin(config: &Config, reporter: &dyn Reporter) {
     let Ok(Some(request)) = store::rejoin_request(&config.state_dir).try_read() else {
         return;
     };
-    let Ok(mut tree) = session::open(config).await else {
+    let Ok(mut tree) = session::open_as_is(config).await else {
         return;
     };
 

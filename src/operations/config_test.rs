@@ -9,6 +9,7 @@ use crate::local_server::mysqld;
 use crate::operations::{local_lease, session};
 use crate::os::runtime::exit::{SubcommandError, refused};
 use crate::store;
+use mysql_ha_core::admission::{Admission, Verdict};
 use mysql_ha_core::model::format;
 use mysql_ha_core::model::link::Remote;
 use mysql_ha_core::model::message::Message;
@@ -45,23 +46,23 @@ pub(crate) fn would_start(config: &Config) -> Result<String, SubcommandError> {
 
 /// Fails with exit code 5 if an agent at either site is too old, and with 3 if our own ZooKeeper is unreachable.
 pub(crate) async fn would_be_admitted(config: &Config) -> Result<(), SubcommandError> {
-    let own = session::open(config).await?.now();
+    let own = session::open_as_is(config).await?.now();
     if format::has_admitted(&own, &config.name) {
         return Ok(());
     }
-    if let Some(why) = format::describe_too_old(&own) {
-        return Err(refused(why));
+
+    let link = own.topology.record().and_then(|topology| topology.link.as_ref());
+    let mut other = None;
+    if let Some(Remote::Cluster { name, zookeeper }) = link.map(|link| &link.remote)
+        && let Ok(tree) = session::open_as_is(&config.of_cluster(name, zookeeper)).await
+    {
+        other = Some(tree.now());
     }
 
-    // The agent also starts while the other site is unreachable.
-    let link = own.topology.record().and_then(|topology| topology.link.as_ref());
-    if let Some(Remote::Cluster { name, zookeeper }) = link.map(|link| &link.remote)
-        && let Ok(other) = session::open(&config.of_cluster(name, zookeeper)).await
-        && let Some(why) = format::describe_too_old(&other.now())
-    {
-        return Err(refused(why));
+    match Admission::default().observe(&own, other.as_deref()) {
+        Verdict::Admit => Ok(()),
+        Verdict::Wait(why) | Verdict::Refuse(why) => Err(refused(why)),
     }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -171,7 +171,7 @@ pub(super) fn with_problems(result: Message, problems: Option<Message>) -> Messa
 /// Waits for the agent to release the lease. Returns what became of the lease, and a description of the consequences.
 /// `held_lease` is whether the agent held it before the fence.
 async fn wait_for_release(config: &Config, held_lease: bool) -> (Lease, String) {
-    let Ok(mut tree) = session::open(config).await else {
+    let Ok(mut tree) = session::open_as_is(config).await else {
         let text = "ZooKeeper is unreachable: if this server holds the lease, failover waits until the lease is \
              released or expires\n";
         return (Lease::Unknown, text.to_owned());

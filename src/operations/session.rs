@@ -17,6 +17,7 @@ use crate::zookeeper::writer::{Outcome, Refusal, Writer};
 use mysql_ha_core::context::Context;
 use mysql_ha_core::findings;
 use mysql_ha_core::model::action::{Op, Path, Purpose, Write};
+use mysql_ha_core::model::format;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::node_config::NodeConfig;
 use mysql_ha_core::model::platform::Platform;
@@ -48,8 +49,17 @@ pub(crate) struct Tree {
 /// Connects and reads the whole tree.
 ///
 /// # Errors
-/// Exit code 3 and a message, if ZooKeeper is unreachable.
+/// Exit code 3 if ZooKeeper is unreachable, and 5 if the cluster's agents are too old for this release.
 pub(crate) async fn open(config: &Config) -> Result<Tree, SubcommandError> {
+    let tree = open_as_is(config).await?;
+    match format::why_unsupported(&tree.now(), &config.name) {
+        Some(why) => Err(refused(why)),
+        None => Ok(tree),
+    }
+}
+
+/// Like [`open`], whatever the age of the agents. It is for a caller that only reports, or protects the local server.
+pub(crate) async fn open_as_is(config: &Config) -> Result<Tree, SubcommandError> {
     let (viewer, writer) = coordination::open_tree(config, &coordination::connect(config, false));
     let mut view = viewer.view();
 
@@ -72,9 +82,9 @@ pub(crate) async fn open(config: &Config) -> Result<Tree, SubcommandError> {
     Err(SubcommandError::new(Exit::ZooKeeperUnreachable, message))
 }
 
-/// Like [`open`], for a caller that delays a shutdown, and therefore allows for only one failed ZooKeeper server.
+/// Like [`open_as_is`], for a caller that delays a shutdown, and therefore allows for only one failed ZooKeeper server.
 pub(crate) async fn open_briefly(config: &Config) -> Result<Tree, Message> {
-    let opened = timeout(BRIEF_CONNECT_TIMEOUT, open(config)).await;
+    let opened = timeout(BRIEF_CONNECT_TIMEOUT, open_as_is(config)).await;
     opened
         .map_err(|_| "timed out waiting for ZooKeeper")?
         .map_err(|error| error.message)

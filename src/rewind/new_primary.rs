@@ -30,7 +30,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Connects to ZooKeeper. Gives up at `deadline`.
 pub(super) async fn open_session(config: &Config, deadline: Instant) -> Result<Tree, NoRewind> {
-    let Ok(opened) = timeout_at(deadline, session::open(config)).await else {
+    let Ok(opened) = timeout_at(deadline, session::open_as_is(config)).await else {
         return Err(zookeeper_unreachable(
             "cannot determine the primary: ZooKeeper is not responding",
         ));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use mysql_ha_core::findings;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{AgentRecord, Mode, Rotation, Stage};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
@@ -120,7 +121,11 @@ fn participating_agent<'a>(cluster: &'a ClusterSnapshot, name: &str) -> Result<&
             ))
             .with_hint("if MySQL denies that agent, run 'mysql-ha-agent init' there")
     };
-    let agent = &cluster.agents.get(name).ok_or_else(down)?.record;
+    if !cluster.has_agent_node(name) {
+        return Err(down());
+    }
+
+    let agent = findings::agent(cluster, name).map_err(|why| why.context(name))?;
     let server = agent.server.as_ref().ok_or_else(down)?;
     if !server.healthy {
         return Err(down());

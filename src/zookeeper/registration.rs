@@ -301,7 +301,7 @@ fn refreshed(first: &Stat, now: &Stat) -> bool {
 
 /// Returns how long a dead client's session can last: the timeout, rounded up to a ZooKeeper tick. Clients cannot query
 /// the tick, but it is at most half the minimum session timeout.
-pub(crate) fn session_expiry_wait(granted: Duration) -> Duration {
+fn session_expiry_wait(granted: Duration) -> Duration {
     granted * 3 / 2
 }
 

@@ -239,24 +239,46 @@ fn rolling_upgrade_in_progress_allows_switchovers_and_a_failover() {
     });
 }
 
-/// The test plays the old agent on db2, with a record that 0.3.0 has published.
+/// Registers a record that 0.3.0 has published as the agent `name`, and returns it.
+async fn register_old_agent(cluster: &Cluster, name: &str) -> String {
+    let record = stored::scene("920adbed", "zookeeper/paused").files["agents/db2"].clone();
+    let agents = format!("{}/agents", cluster.options.node());
+    let client = cluster.tree.client().await.unwrap();
+
+    let persistent = CreateMode::Persistent.with_acls(Acls::anyone_all());
+    client.mkdir(&agents, &persistent).await.unwrap();
+    let ephemeral = CreateMode::Ephemeral.with_acls(Acls::anyone_all());
+    client
+        .create(&format!("{agents}/{name}"), record.as_bytes(), &ephemeral)
+        .await
+        .unwrap();
+    record
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn rolling_upgrade_of_the_primary_is_not_delayed_by_a_stray_old_agent() {
+    let previous = previous_version();
+    run("stray_old_agent", async |sandbox| {
+        let bed = start_with(&sandbox, options(), &previous).await;
+        let before = epoch(&bed.cluster).await;
+        upgrade(&bed.cluster, "db3").await;
+        upgrade(&bed.cluster, "db2").await;
+
+        register_old_agent(&bed.cluster, "db9").await;
+        upgrade(&bed.cluster, "db1").await;
+        renewed(&bed.cluster, 15).await;
+        nothing_happened(bed, before).await;
+    });
+}
+
 #[test]
 #[ignore = "needs servers"]
 fn an_agent_refuses_to_start_beside_one_that_is_too_old() {
     run("too_old", async |sandbox| {
         let cluster = Cluster::start(&sandbox, options()).await;
         let db1 = cluster.host("db1");
-        let record = stored::scene("920adbed", "zookeeper/paused").files["agents/db2"].clone();
-
-        let agents = format!("{}/agents", cluster.options.node());
-        let client = cluster.tree.client().await.unwrap();
-        let persistent = CreateMode::Persistent.with_acls(Acls::anyone_all());
-        client.mkdir(&agents, &persistent).await.unwrap();
-        let ephemeral = CreateMode::Ephemeral.with_acls(Acls::anyone_all());
-        client
-            .create(&format!("{agents}/db2"), record.as_bytes(), &ephemeral)
-            .await
-            .unwrap();
+        let record = register_old_agent(&cluster, "db2").await;
 
         let executed = "SELECT @@global.gtid_executed";
         let before: String = db1.value(executed).await;
@@ -269,8 +291,18 @@ fn an_agent_refuses_to_start_beside_one_that_is_too_old() {
         .await;
         assert_eq!(status.code(), Some(5));
 
-        let test = cluster.subcommand("db1", &["config", "test", "--online"]).await;
-        for output in [db1.log_tail(Kind::Agent, 5), test.expect_code(5).stderr] {
+        let mut outputs = vec![db1.log_tail(Kind::Agent, 5)];
+        for line in [
+            "config test --online",
+            "promote --dry-run",
+            "remove db2",
+            "bootstrap",
+            "verify",
+        ] {
+            outputs.push(command(&cluster, &binary(), "db1", line).await.expect_code(5).stderr);
+        }
+        outputs.push(command(&cluster, &binary(), "db1", "check").await.expect_code(1).stdout);
+        for output in outputs {
             assert!(output.contains("the agent on db2 is too old (0.3.0"), "{output}");
             assert!(output.contains("to 0.4.0 first"), "{output}");
         }
@@ -278,7 +310,12 @@ fn an_agent_refuses_to_start_beside_one_that_is_too_old() {
         assert!(db1.is_writable().await.unwrap());
         assert_eq!(cluster.tree.get("topology").await.unwrap(), None);
 
+        // The node of a stopped agent only delays the start, however long its session is.
+        cluster.start_agents();
+        tokio::time::sleep(Duration::from_secs(12)).await;
+        assert_eq!(cluster.tree.children("agents").await.unwrap().len(), 1);
         cluster.tree.delete("agents/db2").await;
-        TestBed::of(cluster).await.end().await;
+        let bed = TestBed::with_running_agents(cluster, WriterOptions::default()).await;
+        bed.end().await;
     });
 }

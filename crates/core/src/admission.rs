@@ -1,65 +1,59 @@
 //! Whether a starting agent must refuse to run because of agents that are too old (`docs/internals/upgrades.md`).
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use crate::model::format;
 use crate::model::message::Message;
 use crate::model::snapshot::ClusterSnapshot;
-use crate::model::time::Moment;
 
 /// What the nodes of such agents prove so far.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is no such node.
+    /// Nothing suggests that such an agent runs.
     Admit,
-    /// A node may be that of a stopped agent, whose session has yet to expire.
+    /// One may be running. A stopped agent's node stays until its session expires.
     Wait(Message),
-    /// Such an agent is alive.
+    /// One keeps writing its node.
     Refuse(Message),
 }
 
-/// When a node was first seen, and its data version then.
-#[derive(Debug, Clone, Copy)]
-struct Sighting {
-    at: Moment,
-    version: i32,
+/// Watches each such node separately, because the sites are read at different times.
+#[derive(Debug, Default)]
+pub struct Admission {
+    /// The first version of each node, by its cluster and the agent's name.
+    first_versions: BTreeMap<(Site, String), i32>,
 }
 
-/// Watches each such node separately, because the sites are read at different times.
-#[derive(Debug)]
-pub struct Admission {
-    /// How long a dead agent's node can last.
-    expiry: Duration,
-    /// By the index of the site, and the agent's name.
-    first: BTreeMap<(usize, String), Sighting>,
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Site {
+    Own,
+    Other,
 }
 
 impl Admission {
-    /// Starts without any sighting.
-    #[must_use]
-    pub fn new(expiry: Duration) -> Self {
-        Self {
-            expiry,
-            first: BTreeMap::new(),
-        }
-    }
-
-    /// Assesses the latest readings of our cluster and of the linked one.
-    pub fn observe(&mut self, sites: [&ClusterSnapshot; 2], now: Moment) -> Verdict {
+    /// Assesses our cluster, and the linked one if it has just been read.
+    pub fn observe(&mut self, own: &ClusterSnapshot, other: Option<&ClusterSnapshot>) -> Verdict {
         let mut verdict = Verdict::Admit;
 
-        for (site, snapshot) in sites.into_iter().enumerate() {
+        let link = own.topology.record().and_then(|topology| topology.link.as_ref());
+        if other.is_none()
+            && let Some(link) = link
+            && format::had_too_old_agents(link)
+        {
+            let problem = format!("{} is unreachable, and had agents that are too old", link.remote);
+            let hint = "if that site is lost, run 'mysql-ha-agent standby remove' with the last release";
+            verdict = Verdict::Wait(format::with_upgrade_hint(problem).with_hint(hint));
+        }
+
+        for (site, snapshot) in [(Site::Own, Some(own)), (Site::Other, other)] {
+            let Some(snapshot) = snapshot else { continue };
+
             for (name, agent) in format::too_old_agents(snapshot) {
-                let first = self.first.entry((site, name.clone())).or_insert(Sighting {
-                    at: now,
-                    version: agent.version,
-                });
+                let first = *self.first_versions.entry((site, name.clone())).or_insert(agent.version);
                 let why = format::describe_member(snapshot, name, agent);
 
                 // A dead agent may have had one write in flight.
-                let is_refreshed = agent.version > first.version.saturating_add(1);
-                if is_refreshed || now.since(first.at) >= self.expiry {
+                if agent.version > first.saturating_add(1) {
                     return Verdict::Refuse(why);
                 }
                 verdict = Verdict::Wait(why);

@@ -8,14 +8,13 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use crate::agent::shared::{Shared, now};
-use crate::zookeeper::registration::session_expiry_wait;
 use mysql_ha_core::admission::{Admission, Verdict};
 use mysql_ha_core::model::format;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long the first reading of the linked cluster may take.
+/// How long a reading of the linked cluster may take.
 const OTHER_SITE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The check before an agent's first registration. An unregistered agent makes no decisions.
@@ -23,37 +22,37 @@ const OTHER_SITE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct AdmissionCheck {
     pub shared: Shared,
     pub snapshot: watch::Receiver<Arc<ClusterSnapshot>>,
-    /// The agent must take over its predecessor's lease, and has no time to wait for another site.
     pub has_inherited_lease: bool,
 }
 
 impl AdmissionCheck {
-    /// Returns once no agent that is too old is in sight. `session_timeout` is the granted one.
+    /// Returns once no agent that is too old is in sight.
     ///
     /// # Errors
-    /// Such an agent is alive: it keeps writing its node, or the node has outlasted a dead agent's session.
-    pub(super) async fn run(mut self, session_timeout: Duration) -> Result<(), Message> {
+    /// Such an agent keeps writing its node.
+    pub(super) async fn run(mut self) -> Result<(), Message> {
         let config = self.shared.config.borrow().clone();
 
         // Only a fact may refuse, so the agent starts if a site cannot be read in time.
         let _ = timeout(config.op_timeout, self.snapshot.wait_for(|snapshot| snapshot.complete)).await;
-        if format::has_admitted(&self.snapshot.borrow(), &config.name) {
+        let own = self.snapshot.borrow().clone();
+
+        // Any wait would cost a healthy primary its lease. A predecessor that is too old has no readable record.
+        let succeeds_supported_primary = self.has_inherited_lease && own.agents.contains_key(&config.name);
+        if succeeds_supported_primary || format::has_admitted(&own, &config.name) {
             return Ok(());
         }
-        if !self.has_inherited_lease {
-            let _ = timeout(OTHER_SITE_TIMEOUT, self.other_site_is_read()).await;
-        }
+        let _ = timeout(OTHER_SITE_TIMEOUT, self.other_site_is_read()).await;
 
-        let mut admission = Admission::new(session_expiry_wait(session_timeout));
+        let mut admission = Admission::default();
         let mut has_warned = false;
         loop {
             let own = self.snapshot.borrow().clone();
-            let other = self.shared.server.inspect(|server| server.remote.cluster.clone());
-            match admission.observe([&own, &other], now()) {
+            match admission.observe(&own, self.other_site().as_deref()) {
                 Verdict::Admit => return Ok(()),
                 Verdict::Refuse(why) => return Err(why),
                 Verdict::Wait(why) if !has_warned => {
-                    warn!(event = "too_old", "waiting to see whether it still runs: {why}");
+                    warn!(event = "too_old", "not starting yet: {why}");
                     has_warned = true;
                 }
                 Verdict::Wait(_) => sleep(POLL_INTERVAL).await,
@@ -69,8 +68,15 @@ impl AdmissionCheck {
             return;
         }
 
-        while self.shared.server.inspect(|server| server.remote.read_at.is_none()) {
+        while self.other_site().is_none() {
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Returns the linked cluster, if it has just been read.
+    fn other_site(&self) -> Option<Box<ClusterSnapshot>> {
+        let remote = self.shared.server.inspect(|server| server.remote.clone());
+        let age = now().since(remote.read_at?);
+        (age < OTHER_SITE_TIMEOUT).then_some(remote.cluster)
     }
 }

@@ -103,14 +103,14 @@ impl RenewalTask {
 
     /// Runs the admission check in the first session. Never returns if it fails.
     async fn ensure_admitted(&mut self) {
-        let Session::Connected { granted, .. } = self.snapshot.borrow().session else {
+        if !matches!(self.snapshot.borrow().session, Session::Connected { .. }) {
             return;
-        };
+        }
         let Some(admission) = self.admission.take() else {
             return;
         };
 
-        if let Err(why) = admission.run(granted).await {
+        if let Err(why) = admission.run().await {
             let _ = self.fatal.send(SubcommandError::new(Exit::Refused, why)).await;
             std::future::pending::<()>().await;
         }

@@ -137,6 +137,11 @@ fn check_other_servers(me: &str, snapshot: &ClusterSnapshot, facts: &ServerFacts
         return Err(format!("this server replicates from {}, which is still running", channel.source).into());
     }
 
+    // An agent whose record cannot be read may have such a server.
+    for name in snapshot.unreadable_agents.keys() {
+        findings::agent(snapshot, name).map_err(|why| why.context(name))?;
+    }
+
     for agent in snapshot.agents.values() {
         if agent.record.name != me
             && let Some(why) = bootstrap_blocker(snapshot, &agent.record, facts)

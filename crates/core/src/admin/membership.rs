@@ -22,7 +22,7 @@ pub fn check_removable<'a>(
         let members: Vec<&str> = topology.members.keys().map(String::as_str).collect();
         return Err(format!("{name} is not a member (members: {})", members.join(", ")).into());
     }
-    if snapshot.agents.contains_key(name) {
+    if snapshot.has_agent_node(name) {
         return Err(Message::new(format!("the agent on {name} is running"))
             .with_hint("stop the agent and run 'mysql-ha-agent leave' on that host"));
     }
@@ -67,7 +67,7 @@ pub fn awaits_eviction(snapshot: &ClusterSnapshot, name: &str) -> bool {
     snapshot.topology.record().is_some_and(|topology| {
         topology.writer().is_some()
             && non_sync::is_listed(snapshot, name)
-            && !snapshot.agents.contains_key(name)
+            && !snapshot.has_agent_node(name)
             && dedicated_accounts(topology, &snapshot.agents, name).is_ok()
     })
 }

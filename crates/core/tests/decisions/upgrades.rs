@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use fixtures::reports::status;
 use fixtures::world::{NOW, T, World, primary, write};
+use mysql_ha_core::admin::membership;
 use mysql_ha_core::admission::{Admission, Verdict};
 use mysql_ha_core::model::action::{Op, Path, Record};
 use mysql_ha_core::model::format::{self, CURRENT, OLDEST};
+use mysql_ha_core::model::link::Link;
 use mysql_ha_core::model::records::{Stance, Topology};
 use mysql_ha_core::model::remote::RemoteView;
 use mysql_ha_core::model::snapshot::{ClusterSnapshot, TooOld, UnreadableAgent};
@@ -121,34 +123,58 @@ fn old_site(versions: &[(&str, i32)]) -> ClusterSnapshot {
 }
 
 #[test]
-fn stopped_agents_of_a_site_that_is_read_late_do_not_refuse_a_start() {
-    let mut admission = Admission::new(T);
-    let own = old_site(&[("db1", 7), ("db2", 7)]);
+fn the_nodes_of_stopped_agents_only_delay_a_start() {
+    let mut admission = Admission::default();
     let other = old_site(&[("db1", 900)]);
     let none = old_site(&[]);
 
-    let later = NOW + T / 2;
-    let last_write = old_site(&[("db1", 8), ("db2", 8)]);
-    for (sites, now) in [
-        ([&own, &none], NOW),
-        ([&last_write, &other], later),
-        ([&none, &other], NOW + T),
+    // The other site is read late, and each agent has had a write in flight.
+    for (own, other) in [
+        (&old_site(&[("db1", 7), ("db2", 7)]), None),
+        (&old_site(&[("db1", 8), ("db2", 8)]), Some(&other)),
+        (&none, Some(&other)),
     ] {
-        assert!(matches!(admission.observe(sites, now), Verdict::Wait(_)));
+        assert!(matches!(admission.observe(own, other), Verdict::Wait(_)));
     }
-    assert_eq!(admission.observe([&none, &none], later + T), Verdict::Admit);
+    assert_eq!(admission.observe(&none, None), Verdict::Admit);
 }
 
 #[test]
-fn a_node_that_is_refreshed_or_outlasts_a_session_refuses_a_start() {
-    let none = old_site(&[]);
-    for (version, now) in [(9, NOW), (7, NOW + T)] {
-        let mut admission = Admission::new(T);
-        admission.observe([&old_site(&[("db1", 900)]), &old_site(&[("db5", 7)])], NOW);
+fn a_node_that_is_refreshed_refuses_a_start() {
+    let mut admission = Admission::default();
+    admission.observe(&old_site(&[("db1", 900)]), Some(&old_site(&[("db5", 7)])));
 
-        let verdict = admission.observe([&none, &old_site(&[("db5", version)])], now);
-        assert!(matches!(verdict, Verdict::Refuse(why) if why.text().contains("on db5 is too old")));
+    let verdict = admission.observe(&old_site(&[]), Some(&old_site(&[("db5", 9)])));
+    assert!(matches!(verdict, Verdict::Refuse(why) if why.text().contains("on db5 is too old")));
+}
+
+#[test]
+fn a_site_that_had_old_agents_must_be_read_before_a_start() {
+    let mut world = primary().with(|w| w.topology().link = Some(link(1, false)));
+    assert_eq!(Admission::default().observe(&world.view.snapshot, None), Verdict::Admit);
+
+    world.topology().link.as_mut().unwrap().unknown = serde_json::from_str(r#"{"remote_outdated": true}"#).unwrap();
+    let own = &world.view.snapshot;
+    assert!(matches!(Admission::default().observe(own, None), Verdict::Wait(_)));
+    assert_eq!(Admission::default().observe(own, Some(&old_site(&[]))), Verdict::Admit);
+}
+
+/// Without the field, an agent of 0.4.0 has no grace period.
+#[test]
+fn a_new_link_tells_the_last_release_that_the_other_site_is_recent() {
+    let link = Link::new("id".into(), link(1, false).remote, 1, false);
+    for link in [link.with_role(2, true), link] {
+        assert_eq!(serde_json::to_value(link).unwrap()["remote_outdated"], false);
     }
+}
+
+#[test]
+fn a_member_whose_agent_is_too_old_is_not_removed() {
+    let world = primary().with(|w| make_too_old(w, "db3"));
+    let snapshot = &world.view.snapshot;
+    let refusal = membership::check_removable(snapshot.topology.record().unwrap(), snapshot, "db3").unwrap_err();
+    assert_eq!(refusal.text(), "the agent on db3 is running");
+    assert!(!membership::awaits_eviction(snapshot, "db3"));
 }
 
 /// Returns a reading of the other site. Its db3 has an agent that is too old if `has_old_agent`.

@@ -2,10 +2,12 @@
 //!
 //! An agent publishes its *format*, a number that grows when a release changes the records or the protocol.
 
+use super::link::Link;
 use super::message::Message;
 use super::reason::Reason;
 use super::records::{AgentRecord, Stance};
 use super::snapshot::{ClusterSnapshot, TooOld, UnreadableAgent};
+use super::unknown::UnknownFields;
 
 /// The format of this release.
 pub const CURRENT: u32 = 2;
@@ -23,8 +25,23 @@ pub const GTID_BASE: u32 = 1;
 const STANCE: u32 = 2;
 const _: () = assert!(
     OLDEST < STANCE,
-    "every agent has a stance now, so delete its translation"
+    "format 1 has ended, so delete `translate` and `REMOTE_OUTDATED`"
 );
+
+/// A field of a link in format 1. It is true while the other site may have agents that are too old.
+const REMOTE_OUTDATED: &str = "remote_outdated";
+
+/// Returns the fields that a new link needs only for the agents of format 1. They take a missing [`REMOTE_OUTDATED`]
+/// for true, and then allow no failover while the other site is unreachable.
+pub(super) fn link_fields() -> UnknownFields {
+    UnknownFields::one(REMOTE_OUTDATED, false.into())
+}
+
+/// Returns whether an agent of format 1 has recorded that the other site had agents that are too old.
+#[must_use]
+pub fn had_too_old_agents(link: &Link) -> bool {
+    link.remote.is_cluster() && link.unknown.get(REMOTE_OUTDATED).is_some_and(|value| value == true)
+}
 
 /// Translates a record of an older format into the current one, so that no decision needs to know about formats.
 #[must_use]
@@ -71,7 +88,13 @@ pub fn describe(subject: &str, agent: &TooOld) -> Message {
     } else {
         agent.release.clone()
     };
-    Message::new(format!("{subject} is too old ({release}) for this release")).with_hint(format!(
+    with_upgrade_hint(format!("{subject} is too old ({release}) for this release"))
+}
+
+/// Adds the release to pass through to a `problem` with agents that are too old.
+#[must_use]
+pub fn with_upgrade_hint(problem: String) -> Message {
+    Message::new(problem).with_hint(format!(
         "upgrade every agent that is older than {OLDEST_RELEASE} to {OLDEST_RELEASE} first"
     ))
 }
@@ -101,13 +124,26 @@ pub fn describe_member(snapshot: &ClusterSnapshot, name: &str, agent: &TooOld) -
     describe(&subject, agent)
 }
 
-/// Returns whether the cluster has already had a supported agent on member `name`. That agent may restart beside one
-/// that is too old, because a stray old host must not cost the cluster its agents.
+/// Returns whether member `name` has already had an agent of this release, or a recorded one of a supported format. It
+/// goes on working beside an agent that is too old, because a stray old host must not cost the cluster its agents.
 #[must_use]
 pub fn has_admitted(snapshot: &ClusterSnapshot, name: &str) -> bool {
     let member = snapshot
         .topology
         .record()
         .and_then(|topology| topology.members.get(name));
-    member.is_some_and(|member| member.format >= OLDEST)
+    let is_running = snapshot
+        .agents
+        .get(name)
+        .is_some_and(|agent| agent.record.format >= CURRENT);
+    is_running || member.is_some_and(|member| member.format >= OLDEST)
+}
+
+/// Returns why this release must not act on the cluster from host `name`: it would take running agents for absent.
+#[must_use]
+pub fn why_unsupported(snapshot: &ClusterSnapshot, name: &str) -> Option<Message> {
+    if has_admitted(snapshot, name) {
+        return None;
+    }
+    describe_too_old(snapshot)
 }

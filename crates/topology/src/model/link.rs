@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::format;
 use super::gtid::GtidSet;
 use super::message::Message;
 use super::unknown::UnknownFields;
@@ -160,6 +161,7 @@ impl Link {
             standby,
             local: Some(GtidSet::new()),
             grace_ms: grace_ms(),
+            unknown: format::link_fields(),
             ..Self::default()
         }
     }

@@ -114,6 +114,12 @@ impl ClusterSnapshot {
         self.maintenance_of(name)?.restore.as_ref()
     }
 
+    /// Returns whether an agent is registered as `name`, even if its record cannot be read.
+    #[must_use]
+    pub fn has_agent_node(&self, name: &str) -> bool {
+        self.agents.contains_key(name) || self.unreadable_agents.contains_key(name)
+    }
+
     /// Returns the node of agent `name` if session `id` owns it.
     #[must_use]
     pub fn agent_in(&self, name: &str, id: i64) -> Option<&Versioned<AgentRecord>> {

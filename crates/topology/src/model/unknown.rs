@@ -14,6 +14,14 @@ use serde_json::Value;
 pub struct UnknownFields(BTreeMap<String, Value>);
 
 impl UnknownFields {
+    pub(super) fn one(name: &str, value: Value) -> Self {
+        Self(BTreeMap::from([(name.to_owned(), value)]))
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&Value> {
+        self.0.get(name)
+    }
+
     /// Drops `names`, which another flattened field has read too.
     pub(crate) fn without(mut self, names: &[&str]) -> Self {
         self.0.retain(|name, _| !names.contains(&name.as_str()));
