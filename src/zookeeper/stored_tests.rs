@@ -9,6 +9,7 @@ use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::model::time::Moment;
 use mysql_ha_core::model::unverified::Unverified;
 use mysql_ha_core::verification;
+use serde_json::json;
 use support::stored::{self, Scene};
 
 use super::contents::apply;
@@ -61,30 +62,87 @@ fn record(scene: &Scene, snapshot: &ClusterSnapshot, node: &str) -> Option<Recor
     Some(record)
 }
 
+/// Asserts that every record is understood, and is written back with all its values.
+fn assert_whole(label: &str, scene: &Scene) {
+    let snapshot = open(scene);
+    for (node, content) in &scene.files {
+        let Some(record) = record(scene, &snapshot, node) else {
+            continue;
+        };
+        let rewritten = match snapshot.gtid_base.record() {
+            Some(bases) => encode_abbreviated(&record, &bases.current),
+            None => encode(&record),
+        };
+
+        // 468dfada stores a standby's mode in another form. Both are read as `standby`.
+        let content = &content.replace(
+            r#""mode":"standby","degraded":false"#,
+            r#""mode":"lossless","degraded":true"#,
+        );
+
+        let label = format!("{node} in {label}");
+        stored::assert_understood(&label, &record);
+        stored::assert_no_value_lost(&label, content, str::from_utf8(&rewritten).unwrap());
+    }
+}
+
 #[test]
 fn every_record_is_understood_and_loses_no_value() {
     for (label, scene) in stored::scenes_of_kind("zookeeper") {
-        let snapshot = open(&scene);
-        for (node, content) in &scene.files {
-            let Some(record) = record(&scene, &snapshot, node) else {
-                continue;
-            };
-            let rewritten = match snapshot.gtid_base.record() {
-                Some(bases) => encode_abbreviated(&record, &bases.current),
-                None => encode(&record),
-            };
-
-            // 468dfada stores a standby's mode in another form. Both are read as `standby`.
-            let content = &content.replace(
-                r#""mode":"standby","degraded":false"#,
-                r#""mode":"lossless","degraded":true"#,
-            );
-
-            let label = format!("{node} in {label}");
-            stored::assert_understood(&label, &record);
-            stored::assert_no_value_lost(&label, content, str::from_utf8(&rewritten).unwrap());
-        }
+        assert_whole(&label, &scene);
     }
+}
+
+/// No scene has the fields of an operation in progress, so this lists every field that 0.4.0 declares.
+#[test]
+fn every_field_of_the_last_release_is_understood() {
+    const SET: &str = "00000000-0000-0000-0000-000000000001:1";
+    let link = json!({
+        "id": "x", "remote": {"kind": "server", "address": "b:1"}, "generation": 2, "standby": false,
+        "final_set": SET, "servers": ["b:1"], "local": SET, "gtid_reset": {"phase": "running", "pending": ["u"]},
+        "discarded": ["u"], "allow_data_loss": true, "seed": "db1", "unverified": "why", "feeders": ["u"],
+        "overridden": true, "challenge": "op", "remote_outdated": false, "grace_ms": 5,
+    });
+    let durability = json!({
+        "mode": "lossless", "degraded": true, "sync": ["db2"], "sync_replicas": 1, "retiring": ["db2"],
+        "accounts": {"db2": ["r"]}, "shut_out": {"db3": ["r"]}, "floor": SET, "incarnations": {"db2": "i"},
+    });
+    let verification = json!({
+        "server_uuid": "u", "at": "t", "variants": {"a.t": "1"}, "accepted": ["a.t"], "copied_at": "t",
+        "clone": {"origin": "v", "began": "t"}, "may_have_unlogged_writes": true,
+    });
+    let member = json!({
+        "address": "a:1", "server_uuid": "u", "state": "NA", "non_sync": true, "draining": true, "container": true,
+    });
+    let topology = json!({
+        "format": 1, "cluster": "c", "epoch": 3, "primary": "db1", "since": "t", "reason": "switchover",
+        "members": {"db1": member}, "last_writer": "db1", "durability": durability,
+        "handover": {"operation": "op", "to": "db2", "final_set": SET, "hold_ms": 1}, "forced": 2, "kept_since": 1,
+        "failed_over_at": "t", "recovered": true, "closing": true, "lost": SET, "filters": ["f"], "detached": ["u"],
+        "discarded": ["u"], "link": link, "forgotten": {"before": SET, "after": SET},
+        "verification": {"db1": verification}, "unverified": "why",
+    });
+
+    let restore = json!({
+        "phase": "stopping_writes", "epoch": 3, "command": "c", "target": "t", "gtids": SET, "backup_at": "t",
+        "dump": 1, "omitted": ["a.t"],
+    });
+    let maintenance = json!({"db1": {
+        "at": "t", "until": "t", "reason": "r", "by": "b", "stopping": "s", "degrades": true, "restore": restore,
+    }});
+    let switchover = json!({
+        "operation": "op", "epoch": 3, "from": "db1", "to": "db2", "by": "b", "timeout_ms": 1, "at": "t",
+        "progress": "released", "detail": "d", "after_loss": true, "site": true, "force": true, "allow_newer": true,
+        "discard_unapplied": true, "saved": "s", "attach": ["db3"], "drain": {"ms": 1, "timed_out": true},
+    });
+
+    let nodes = [
+        ("topology", topology),
+        ("control/maintenance", maintenance),
+        ("control/switchover", switchover),
+    ];
+    let files = nodes.map(|(node, content)| (node.to_owned(), content.to_string()));
+    assert_whole("all fields", &Scene { files: files.into() });
 }
 
 #[test]
