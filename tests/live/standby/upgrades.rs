@@ -108,7 +108,8 @@ fn rolling_upgrade_keeps_the_pause_maintenance_and_findings_of_both_sites() {
 
         // The standby must not replicate from the member that is going to differ.
         let topology = west.tree.get("topology").await.unwrap().unwrap();
-        let is_upstream = topology["link"]["feeders"].to_string().contains("db3");
+        let db3: String = east.host("db3").value("SELECT @@server_uuid").await;
+        let is_upstream = topology["link"]["feeders"].to_string().contains(&db3);
         let states = [
             (west, OperatorState::create(west, &previous, "db6").await),
             (
