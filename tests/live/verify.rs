@@ -527,3 +527,39 @@ fn a_clone_that_could_not_finish_is_refused_despite_the_override() {
         is_refused("commits on the donor do not finish").await;
     });
 }
+
+/// Dropping these tables frees nothing, and `INNODB_TABLESPACES` does not list their file.
+#[test]
+#[ignore = "needs root"]
+fn a_clone_counts_the_tables_in_the_system_tablespace() {
+    run("clone_system_tablespace", async |sandbox| {
+        let options = ClusterOptions {
+            small_disks: Some(600),
+            mysqld: vec!["--innodb-file-per-table=OFF".into()],
+            ..lossless().standalone()
+        };
+        let bed = TestBed::start(&sandbox, options).await;
+        let cluster = &bed.cluster;
+        let [db1, db3] = ["db1", "db3"].map(|name| cluster.host(name));
+        db1.execute(&[
+            "CREATE TABLE app.large (id INT PRIMARY KEY, value LONGBLOB)",
+            "SET binlog_format = STATEMENT",
+            "INSERT app.large VALUES (1, REPEAT('x', 40000000)), (2, REPEAT('y', 40000000))",
+        ])
+        .await;
+        verify(cluster, "--table app.large").await.expect_code(0);
+
+        // This is enough for everything but the system tablespace.
+        cluster.nearly_fill_disk("db3", 100);
+        let refused = cluster.subcommand("db3", &["rejoin", "--clone"]).await.expect_code(5);
+        assert!(
+            refused.stderr.contains("the data directory has space for"),
+            "{refused:?}"
+        );
+        assert_eq!(db3.value::<u32>("SELECT COUNT(*) FROM app.large").await, 2);
+
+        cluster.empty_disk("db3");
+        clone(cluster, "db3", &[]).await;
+        bed.end().await;
+    });
+}

@@ -3,17 +3,16 @@
 //! MySQL checks versions, plugins and concurrent clones itself, before it drops anything. This covers what it would
 //! find out too late, or never.
 
-use std::path::Path;
-
+use super::clone_layout;
 use super::tables::{self, Contents, LIST_TIMEOUT, Storage, StoredTable};
-use crate::mysql::connection::error::{MysqlError, OrEmpty};
+use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{BadAddress, Connection, LazyConnection, STATEMENT_TIMEOUT, Target, literal};
 use crate::mysql::sessions::{unlogged, xa};
-use crate::os::mysqld::datadir;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::rejoin::{ClonePlan, Loss, Recipient, TableName};
 use mysql_ha_core::recovery::gate::{self, Cleared, Inspection, Obstacle, Refusal};
+use mysql_ha_core::recovery::layout;
 use mysql_ha_core::verification::MAX_OBJECTS;
 
 const OUTSIDE_INNODB: &str = "ENGINE <> 'InnoDB'";
@@ -65,7 +64,7 @@ pub(crate) async fn check(
     examiner.check_donor_tables().await?;
     examiner.check_recipient_can_drop().await?;
     examiner.check_recipient_tables(plan, heartbeat).await?;
-    examiner.check_disk_space().await?;
+    examiner.check_layout().await?;
 
     gate::check(plan, examiner.found).map_err(GateError::Refused)
 }
@@ -270,40 +269,15 @@ impl Examiner {
         Ok(primary.lacks(&executed).is_empty())
     }
 
-    /// Checks that the donor's data fits on the recipient's disk. MySQL compares the sizes only after it has dropped
-    /// the data.
-    async fn check_disk_space(&mut self) -> Result<(), MysqlError> {
-        const SIZE: &str = "SELECT CAST(SUM(ALLOCATED_SIZE) AS UNSIGNED) AS size, @@datadir AS datadir, \
-             @@server_uuid AS uuid FROM information_schema.INNODB_TABLESPACES \
-             JOIN information_schema.INNODB_DATAFILES USING (SPACE) WHERE PATH LIKE './%'";
+    /// Checks that the donor's files fit the recipient's settings and disk.
+    async fn check_layout(&mut self) -> Result<(), MysqlError> {
+        let donor = clone_layout::of_donor(&mut self.donor).await?;
+        let recipient = clone_layout::of_recipient(self.recipient.open(STATEMENT_TIMEOUT).await?).await?;
 
-        let recipient = self.recipient.row(SIZE, LIST_TIMEOUT).await?;
-        let datadir = recipient.text_or_empty("datadir");
-        let Some(free) = free_space(Path::new(&datadir), &recipient.text_or_empty("uuid")) else {
-            return Ok(());
-        };
-
-        // The clone also deletes the binary logs.
-        let logs = self
-            .recipient
-            .rows("SHOW BINARY LOGS", LIST_TIMEOUT)
-            .await
-            .or_empty_if(|error| error.code().is_some())?;
-        let log_bytes: u64 = logs.iter().filter_map(|row| row.number("File_size")).sum();
-        let available = free + log_bytes + recipient.number("size").unwrap_or(0);
-
-        let needed = self.donor.row(SIZE, LIST_TIMEOUT).await?.number("size").unwrap_or(0);
-        if needed > available {
-            self.found.obstacles.push(Obstacle::DiskTooSmall { needed, available });
-        }
+        let mismatches = layout::mismatches(&donor, &recipient);
+        self.found
+            .obstacles
+            .extend(mismatches.into_iter().map(Obstacle::Layout));
         Ok(())
     }
-}
-
-/// Returns the free bytes in a data directory, or `None` if the server with this UUID runs on another host.
-fn free_space(directory: &Path, server_uuid: &str) -> Option<u64> {
-    if datadir::server_uuid(directory)? != server_uuid {
-        return None;
-    }
-    datadir::disk_space(directory).ok().map(|space| space.free)
 }

@@ -1,6 +1,7 @@
 //! The agent's accounts and privileges, the checks before a clone, and the statements of `init`, `rotate` and `leave`.
 
 pub(crate) mod clone_checks;
+pub mod clone_layout;
 pub mod grants;
 pub(crate) mod leave;
 pub(crate) mod provision;

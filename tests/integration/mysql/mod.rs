@@ -5,6 +5,7 @@
 
 mod channels;
 mod clone;
+mod clone_layout;
 mod containment;
 mod control;
 mod diverged;

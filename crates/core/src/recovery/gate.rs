@@ -8,6 +8,7 @@
 
 use std::fmt;
 
+use super::layout::Mismatch;
 use crate::message::describe_errant;
 use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
@@ -58,13 +59,8 @@ pub enum Obstacle {
     ReadOnlySchemas(Vec<String>),
     /// A prepared XA transaction on the recipient would block the clone halfway through dropping the tables.
     PreparedXa,
-    /// The donor's data does not fit on the recipient's disk.
-    DiskTooSmall {
-        /// The size of the donor's data, in bytes.
-        needed: u64,
-        /// The space for the data directory, in bytes. It includes what the clone frees.
-        available: u64,
-    },
+    /// The donor's files do not fit the recipient.
+    Layout(Mismatch),
 }
 
 /// The result of querying the donor and the recipient.
@@ -320,8 +316,6 @@ impl Refusal {
 }
 
 fn describe_obstacle(obstacle: &Obstacle) -> Message {
-    const MB: u64 = 1_000_000;
-
     match obstacle {
         Obstacle::CommitsBlocked => {
             Message::new("commits on the donor do not finish, and the clone would wait for them")
@@ -360,12 +354,7 @@ fn describe_obstacle(obstacle: &Obstacle) -> Message {
             let hint = format!("try again when XA RECOVER lists none; without replication, run {rollback}");
             Message::new("a prepared XA transaction on the recipient would block it").with_hint(hint)
         }
-        Obstacle::DiskTooSmall { needed, available } => {
-            let needed = needed / MB;
-            let available = available / MB;
-            let problem = format!("the donor has {needed} MB, but the data directory has space for {available} MB");
-            Message::new(problem).with_hint("enlarge the disk")
-        }
+        Obstacle::Layout(mismatch) => mismatch.message(),
     }
 }
 

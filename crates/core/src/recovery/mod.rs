@@ -4,6 +4,7 @@ pub(super) mod clone;
 pub mod divergence;
 pub(super) mod errant;
 pub mod gate;
+pub mod layout;
 pub mod preconditions;
 pub(crate) mod restart;
 pub mod rewind;
