@@ -38,7 +38,7 @@ impl Admission {
         let link = own.topology.record().and_then(|topology| topology.link.as_ref());
         if other.is_none()
             && let Some(link) = link
-            && format::had_too_old_agents(link)
+            && link.had_too_old_agents()
         {
             let problem = format!("{} is unreachable, and had agents that are too old", link.remote);
             let hint = "if that site is lost, run 'mysql-ha-agent standby remove' with the last release";

@@ -2,12 +2,10 @@
 //!
 //! An agent publishes its *format*, a number that grows when a release changes the records or the protocol.
 
-use super::link::Link;
 use super::message::Message;
 use super::reason::Reason;
 use super::records::{AgentRecord, Stance};
 use super::snapshot::{ClusterSnapshot, TooOld, UnreadableAgent};
-use super::unknown::UnknownFields;
 
 /// The format of this release.
 pub const CURRENT: u32 = 2;
@@ -25,23 +23,8 @@ pub const GTID_BASE: u32 = 1;
 const STANCE: u32 = 2;
 const _: () = assert!(
     OLDEST < STANCE,
-    "format 1 has ended, so delete `translate` and `REMOTE_OUTDATED`"
+    "format 1 has ended, so delete `translate` and `link::REMOTE_OUTDATED`"
 );
-
-/// A field of a link in format 1. It is true while the other site may have agents that are too old.
-const REMOTE_OUTDATED: &str = "remote_outdated";
-
-/// Returns the fields that a new link needs only for the agents of format 1. They take a missing [`REMOTE_OUTDATED`]
-/// for true, and then allow no failover while the other site is unreachable.
-pub(super) fn link_fields() -> UnknownFields {
-    UnknownFields::one(REMOTE_OUTDATED, false.into())
-}
-
-/// Returns whether an agent of format 1 has recorded that the other site had agents that are too old.
-#[must_use]
-pub fn had_too_old_agents(link: &Link) -> bool {
-    link.remote.is_cluster() && link.unknown.get(REMOTE_OUTDATED).is_some_and(|value| value == true)
-}
 
 /// Translates a record of an older format into the current one, so that no decision needs to know about formats.
 #[must_use]

@@ -6,11 +6,14 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::format;
 use super::gtid::GtidSet;
 use super::message::Message;
 use super::unknown::UnknownFields;
 use super::unverified::Unverified;
+
+/// A field that the agents of format 1 maintain. It is true while the other site may have agents that are too old. They
+/// take a missing field for true, and then allow no failover while that site is unreachable.
+const REMOTE_OUTDATED: &str = "remote_outdated";
 
 /// The other end of a link.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -161,7 +164,7 @@ impl Link {
             standby,
             local: Some(GtidSet::new()),
             grace_ms: grace_ms(),
-            unknown: format::link_fields(),
+            unknown: UnknownFields::one(REMOTE_OUTDATED, false.into()),
             ..Self::default()
         }
     }
@@ -170,6 +173,12 @@ impl Link {
     #[must_use]
     pub fn grace(&self) -> Duration {
         Duration::from_millis(self.grace_ms)
+    }
+
+    /// Returns whether an agent of format 1 has recorded that the other site had agents that are too old.
+    #[must_use]
+    pub fn had_too_old_agents(&self) -> bool {
+        self.remote.is_cluster() && self.unknown.get(REMOTE_OUTDATED).is_some_and(|value| value == true)
     }
 
     /// Returns this side with a new generation and role. The state of any operation in progress is dropped.
