@@ -128,9 +128,11 @@ fn system_tablespace_fits(donor: &DonorFiles, recipient: &RecipientSettings) -> 
 
     // Only the last file can grow.
     let entries = parse_data_file_path(&donor.data_file_path)?;
-    let (_, fixed) = entries.split_last()?;
+    let (last, fixed) = entries.split_last()?;
     let mut sizes: Vec<u64> = fixed.iter().map(|entry| entry.initial).collect();
-    sizes.push(donor.system_size.checked_sub(sizes.iter().sum())?);
+    let rest = donor.system_size.saturating_sub(sizes.iter().sum());
+    // MySQL reports the size in whole extents, which can be less than the file has.
+    sizes.push(rest.max(last.initial));
 
     let fits = |(size, range): (&u64, &SizeRange)| (range.initial..=range.maximum).contains(size);
     Some(sizes.len() <= allowed.len() && sizes.iter().zip(&allowed).all(fits))
@@ -255,6 +257,7 @@ mod tests {
             ("a:12M:autoextend", 76, "a:12M", false),
             (TWO, 24, "a:12M:autoextend", false),
             (TWO, 88, TWO, true),
+            ("a:13M:autoextend", 12, "a:13M:autoextend", true),
             (TWO, 24, "a:13M;b:12M:autoextend", false),
             ("a:12M:autoextend", 12, TWO, true),
             ("a:12M:autoextend", 76, TWO, false),
