@@ -13,6 +13,7 @@ use super::checks::wait_for;
 use super::host::{Host, Kind};
 use super::network::ZOOKEEPER_PORT;
 use super::options::ClusterOptions;
+use super::past::Past;
 use super::process::OrphanPolicy;
 use super::provision::{empty_directories, fill_data_directory, make_host};
 use super::sandbox::{LEFT_RUNNING, Sandbox};
@@ -58,7 +59,16 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts ZooKeeper and MySQL, and sets up replication from db1 as configured. Does not start the agents.
-    pub async fn start(sandbox: &Sandbox, options: ClusterOptions) -> Self {
+    pub async fn start(sandbox: &Sandbox, mut options: ClusterOptions) -> Self {
+        // A cluster that is yet to be formed, or to become a standby, must be empty.
+        let must_be_empty = !options.replicate || options.first > 1;
+        let drawn = if must_be_empty {
+            Past::None
+        } else {
+            Past::of_test(sandbox.name())
+        };
+        options.past.get_or_insert(drawn);
+
         let cluster = Self::provision(sandbox, options);
 
         let startup_lock = lock_startup().await;
@@ -153,6 +163,9 @@ impl Cluster {
 
         self.set_up_replication().await;
         self.create_own_accounts().await;
+        if self.options.past != Some(Past::None) {
+            self.create_past().await;
+        }
     }
 
     /// Returns the `host:port` of each ZooKeeper member.

@@ -70,6 +70,8 @@ pub struct Host {
     pub(super) environment: Vec<(String, String)>,
     /// Whether mysqld requires TLS.
     pub(super) secure: bool,
+    /// Options that an operator has added to mysqld's configuration.
+    pub(super) added_options: Mutex<Vec<String>>,
     pub(super) processes: Mutex<[Option<Process>; 4]>,
 }
 
@@ -93,6 +95,14 @@ impl Host {
         *slot = Some(self.spawn(kind, &launch.program, &launch.arguments, extra_env));
     }
 
+    /// Gives mysqld another option from its next start on.
+    pub fn add_mysqld_option(&self, option: &str) {
+        self.added_options
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(option.to_owned());
+    }
+
     /// Like `start`, with another build of the agent or the guard.
     pub fn start_build(&self, kind: Kind, program: &Path) {
         assert!(!self.is_running(kind), "{kind:?} on {} is already running", self.name);
@@ -105,12 +115,17 @@ impl Host {
 
     /// Starts `program` in the host's namespaces, with its output in the log of `kind`.
     fn spawn(&self, kind: Kind, program: &Path, arguments: &[String], extra_env: &[(String, String)]) -> Process {
+        let mut arguments = arguments.to_vec();
+        if matches!(kind, Kind::Mysqld) {
+            arguments.extend_from_slice(&self.added_options.lock().unwrap_or_else(PoisonError::into_inner));
+        }
+
         let namespace = self.namespace.as_ref().map(Namespace::pid);
         Process::start(
             self.orphan_policy,
             namespace,
             program,
-            arguments,
+            &arguments,
             &[&self.environment, extra_env].concat(),
             &self.log(kind),
         )

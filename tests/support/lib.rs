@@ -31,6 +31,7 @@ mod mysqld_options;
 mod network;
 mod operator;
 mod options;
+pub mod past;
 pub mod ports;
 pub mod probe;
 mod process;

@@ -8,6 +8,7 @@ use serde_json::{Map, Value, json};
 
 use super::certificates::{self, Authority};
 use super::network::{MYSQL_PORT, ZOOKEEPER_PORT, ZOOKEEPER_SECURE_PORT};
+use super::past::Past;
 
 /// Options for a test cluster. The defaults are three hosts, semi-sync and the shipped 4 s lease.
 #[derive(Clone, Debug)]
@@ -24,6 +25,8 @@ pub struct ClusterOptions {
     pub version: Option<&'static str>,
     /// Whether the other hosts initially replicate from db1. If false, every server is writable.
     pub replicate: bool,
+    /// What the servers have from before the agents. `None` leaves that to `MYSQL_HA_PAST`.
+    pub past: Option<Past>,
     /// Whether the harness enables semi-sync at startup: the source side on db1, and the replica side everywhere.
     pub semi_sync: bool,
     /// Whether each agent has its own replication account (`repl_db1`, …). Replication starts with the shared account,
@@ -67,6 +70,7 @@ impl Default for ClusterOptions {
             first: 1,
             version: None,
             replicate: true,
+            past: None,
             semi_sync: true,
             own_accounts: false,
             secure: false,

@@ -9,6 +9,7 @@ use super::host::{DATA, Host, Launch};
 use super::mysqld_options::QUICK;
 use super::network::MYSQL_PORT;
 use super::options::ClusterOptions;
+use super::past::Past;
 use super::sandbox::Sandbox;
 
 /// Creates a host's directory, files and namespace, without starting its servers. `number` counts the cluster's hosts
@@ -58,6 +59,7 @@ pub(super) fn make_host(
 
     Host {
         launches: [zookeeper, mysqld, subcommand("run"), subcommand("guard")],
+        added_options: Mutex::default(),
         processes: Mutex::default(),
         namespace: sandbox.network().add_host(sandbox.orphan_policy(), cluster, number),
         orphan_policy: sandbox.orphan_policy(),
@@ -96,11 +98,13 @@ fn mysqld_launch(
         "--relay-log-recovery=OFF",
         "--plugin-load-add=rpl_semi_sync_source=semisync_source.so",
         "--plugin-load-add=rpl_semi_sync_replica=semisync_replica.so",
-        "--plugin-load-add=clone=mysql_clone.so",
     ]
     .map(String::from)
     .into();
 
+    if options.past != Some(Past::Stock) {
+        arguments.push("--plugin-load-add=clone=mysql_clone.so".to_owned());
+    }
     arguments.extend(QUICK.map(String::from));
     arguments.extend([
         format!("--datadir={}", folder.join(DATA).display()),

@@ -15,6 +15,7 @@ use super::process::{OrphanPolicy, command};
 pub struct Sandbox(Arc<Inner>);
 
 struct Inner {
+    name: String,
     folder: PathBuf,
     /// A separate directory, because a Unix socket path is limited to 107 bytes.
     sockets: PathBuf,
@@ -100,12 +101,18 @@ impl Sandbox {
         }
 
         Self(Arc::new(Inner {
+            name: name.to_owned(),
             folder,
             sockets,
             network: Network::new(orphan_policy),
             orphan_policy,
             clusters: AtomicU8::new(0),
         }))
+    }
+
+    /// Returns the test's name.
+    pub(super) fn name(&self) -> &str {
+        &self.0.name
     }
 
     /// Returns the test's directory.

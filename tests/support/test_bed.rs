@@ -1,11 +1,13 @@
 //! A cluster with agents and guards, a writing client and a probe, and the checks that end every live test.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mysql_ha_core::model::records::Topology;
 use mysql_ha_core::model::voting::VotingRules;
 use serde_json::Value;
 
+use crate::past::{self, Past};
 use crate::{
     Cluster, ClusterOptions, Host, Kind, ReadOnlyProbe, Sandbox, Span, Writer, WriterOptions, Written,
     assert_nothing_lost, next_heartbeat, wait_for, wait_until_settled,
@@ -41,6 +43,8 @@ pub struct TestBed {
     exemptions: Vec<(String, Span)>,
     /// The writes of other clients, which must not be lost either.
     other_writes: Vec<Written>,
+    /// The rows of `legacy` at the start, if the cluster has a past and the test leaves them alone.
+    past_rows: Option<BTreeSet<String>>,
 }
 
 impl TestBed {
@@ -71,12 +75,18 @@ impl TestBed {
         let writer = Writer::start(&cluster, client);
         let probe = ReadOnlyProbe::start(&cluster);
         writer.wait_for_acknowledged(25).await;
+
+        let mut past_rows = None;
+        if cluster.options.past == Some(Past::Data) {
+            past_rows = Some(past::rows(&cluster.hosts[0], "legacy").await);
+        }
         Self {
             cluster,
             writer,
             probe,
             exemptions: Vec::new(),
             other_writes: Vec::new(),
+            past_rows,
         }
     }
 
@@ -126,6 +136,10 @@ impl TestBed {
 
         for written in self.other_writes.iter().chain([&written]) {
             assert_nothing_lost(&self.cluster, written).await;
+        }
+        if let Some(rows) = self.past_rows {
+            let primary = self.cluster.writable_host().await;
+            assert_eq!(past::rows(&primary, "legacy").await, rows, "the old rows have changed");
         }
         (self.cluster, written)
     }
@@ -288,6 +302,23 @@ async fn check_read_only_persisted(cluster: &Cluster) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// Waits until `status` shows the members' data in these `states`, in the order of their names. Returns that status.
+pub async fn data_is(cluster: &Cluster, states: &[&str]) -> Value {
+    wait_until_settled(&format!("the data is {states:?}"), LIMIT, async || {
+        let status = cluster
+            .subcommand(&cluster.hosts[0].name, &["status", "--json"])
+            .await
+            .json();
+        let members = status["members"].as_array().cloned().unwrap_or_default();
+        let found: Vec<&Value> = members.iter().map(|member| &member["data"]).collect();
+        if found != states {
+            return Err(format!("{found:?} {} {}", status["problems"], status["warnings"]));
+        }
+        Ok(status)
+    })
+    .await
 }
 
 /// Returns the current epoch.
