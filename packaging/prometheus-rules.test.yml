@@ -308,8 +308,34 @@ tests:
           - exp_labels: {severity: warning, cluster: orders, instance: db3}
             exp_annotations:
               summary: The data on db3 has not been verified for more than 15 days.
-              action: Run mysql-ha-agent verify, and see what it cannot compare. Enable mysql-ha-verify.timer on one host.
+              action: Run mysql-ha-agent verify, and see what it cannot compare. Check verify.automatic on the primary.
               runbook: /usr/share/doc/mysql-ha-agent/docs/guides/verify.md#schedule-it
+
+  - name: skipped transactions, and a suspicion that lasts
+    interval: 1m
+    input_series:
+      - {series: 'mysql_ha_data_state{cluster="orders",instance="db1",state="uncompared"}', values: '1x70'}
+      - {series: 'mysql_ha_data_state{cluster="orders",instance="db2",state="missing_transactions"}', values: '1x70'}
+      - {series: 'mysql_ha_data_state{cluster="orders",instance="db3",state="missing_rows"}', values: '0x70'}
+      - {series: 'mysql_ha_data_state{cluster="orders",instance="db3",state="suspected"}', values: '1x70'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: MysqlHaDataMissing
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: orders, instance: db2, state: missing_transactions}
+            exp_annotations:
+              summary: Server db2 lacks data (missing_transactions), and cannot be promoted.
+              action: Run mysql-ha-agent status for the cause and the repair.
+              runbook: /usr/share/doc/mysql-ha-agent/docs/guides/verify.md#repair
+      - {eval_time: 50m, alertname: MysqlHaDataSuspected}
+      - eval_time: 65m
+        alertname: MysqlHaDataSuspected
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: orders, instance: db3, state: suspected}
+            exp_annotations:
+              summary: The data on db3 may differ, and has not been compared since.
+              action: Run mysql-ha-agent status for the cause and the progress of the comparison.
+              runbook: /usr/share/doc/mysql-ha-agent/docs/guides/verify.md#unverified-data
 
   - name: routers without ZooKeeper, one of them only for a minute
     interval: 15s

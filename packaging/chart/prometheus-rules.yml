@@ -83,8 +83,29 @@ groups:
           summary: The data on {{ $labels.instance }} differs from that of cluster {{ $labels.cluster }}.
           action: Run mysql-ha-agent status for the tables and the repair, and verify for the rows.
           runbook: /usr/share/doc/mysql-ha-agent/docs/guides/verify.md#repair
+      - alert: MysqlHaDataMissing
+        expr: |-
+          mysql_ha_data_state{state=~"missing_rows|missing_transactions|detached"} == 1
+            unless on (cluster, instance) member:mysql_ha_maintenance:active
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Server {{ $labels.instance }} lacks data ({{ $labels.state }}), and cannot be promoted.
+          action: Run mysql-ha-agent status for the cause and the repair.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/guides/verify.md#repair
 
       # Warning
+      - alert: MysqlHaDataSuspected
+        # The automatic comparison settles most suspicions sooner.
+        expr: |-
+          mysql_ha_data_state{state="suspected"} == 1
+            unless on (cluster, instance) member:mysql_ha_maintenance:active
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: The data on {{ $labels.instance }} may differ, and has not been compared since.
+          action: Run mysql-ha-agent status for the cause and the progress of the comparison.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/guides/verify.md#unverified-data
       - alert: MysqlHaCommitsSlow
         expr: mysql_ha_commits_slow == 1
         for: 2m
@@ -99,7 +120,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The data on {{ $labels.instance }} has not been verified for more than 15 days.
-          action: Run mysql-ha-agent verify, and see what it cannot compare. Enable mysql-ha-verify.timer on one host.
+          action: Run mysql-ha-agent verify, and see what it cannot compare. Check verify.automatic on the primary.
           runbook: /usr/share/doc/mysql-ha-agent/docs/guides/verify.md#schedule-it
       - alert: MysqlHaFailoverNotReady
         # Not grouped by reason, because a changing reason would reset the timer.

@@ -11,7 +11,7 @@ use super::effects::executors::MysqlExecutor;
 use super::node_config::reconfigured;
 use super::reporting::http;
 use crate::config::Config;
-use crate::config::sections::Hooks;
+use crate::config::sections::{Hooks, Verify};
 use crate::http::server::Endpoint;
 use crate::local_server::fingerprint;
 use crate::local_server::reload::reloads;
@@ -25,6 +25,7 @@ use mysql_ha_core::model::records::Stage;
 pub(super) struct Reloader {
     pub node: watch::Sender<Arc<NodeConfig>>,
     pub hooks: watch::Sender<Hooks>,
+    pub verify: watch::Sender<Verify>,
     pub listen: watch::Sender<Option<Endpoint>>,
     /// The configuration as of the last rotation of secrets.
     pub rotated_config: watch::Sender<Config>,
@@ -63,6 +64,7 @@ impl Reloader {
             self.hooks.send_replace(config.hooks.clone());
             self.node
                 .send_modify(|node| *node = Arc::new(reconfigured(node, &config)));
+            self.verify.send_replace(config.verify.clone());
             http::listen_at(&self.listen, &config);
             if config.rotation() != previous_rotation {
                 self.rotate(&config).await;

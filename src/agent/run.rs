@@ -13,6 +13,7 @@ use super::cluster::renewal::{mirror, watch_guard};
 use super::context::TaskContext;
 use super::control_loop::ControlLoop;
 use super::effects::certificate::watch_certificate;
+use super::effects::comparison::compare_when_due;
 use super::effects::connections::watch_connections;
 use super::effects::events::record_disabled_events;
 use super::effects::executors::MysqlExecutor;
@@ -30,7 +31,7 @@ use super::observers::lifecycle::watch_lifecycle;
 use super::observers::no_ops::watch_no_ops;
 use super::observers::rehearsal::rehearse;
 use super::observers::remote::watch_remote;
-use super::observers::unlogged::watch_unlogged_writes;
+use super::observers::suspicions::watch_suspicions;
 use super::observers::watcher::Watcher;
 use super::reload::Reloader;
 use super::reporting::http;
@@ -73,7 +74,7 @@ pub(crate) async fn run(config: Config, path: &Path) -> Result<(), SubcommandErr
     }
 
     let startup = Startup::new(config)?;
-    let mut agent = start_tasks(startup, panic);
+    let mut agent = start_tasks(startup, path, panic);
 
     let config = &agent.ctx.config;
     tokio::select! {
@@ -104,7 +105,7 @@ struct RunningAgent {
 }
 
 /// Creates the channels between the tasks, and starts the tasks. The control loop starts last.
-fn start_tasks(startup: Startup, panic: PanicFlag) -> RunningAgent {
+fn start_tasks(startup: Startup, config_path: &Path, panic: PanicFlag) -> RunningAgent {
     let config = startup.config;
     let mode = startup.node.mode;
     let boot_id = startup.node.boot_id.clone();
@@ -185,6 +186,7 @@ fn start_tasks(startup: Startup, panic: PanicFlag) -> RunningAgent {
     protect_from_swapping();
 
     // The tasks that work on MySQL.
+    let (verify_sender, verify) = watch::channel(config.verify.clone());
     let (rotation_sender, rotated_config) = watch::channel(config);
     let (rejoin_sender, rejoin_results) = mpsc::channel(1);
     let (start_sender, start_requests) = mpsc::channel(1);
@@ -199,6 +201,7 @@ fn start_tasks(startup: Startup, panic: PanicFlag) -> RunningAgent {
         tokio::spawn(watch_rejoins(ctx.clone(), state_changes, rejoin_results));
         tokio::spawn(watch_unit(mysql.clone(), start_requests));
         tokio::spawn(watch_no_ops(ctx.clone(), classify_requests));
+        tokio::spawn(compare_when_due(ctx.clone(), config_path.to_owned(), verify));
         flow_control = Some(tokio::spawn(apply_delay(ctx.clone())));
     }
     start_monitors(&ctx, rotated_config, watermark_sender);
@@ -207,6 +210,7 @@ fn start_tasks(startup: Startup, panic: PanicFlag) -> RunningAgent {
     let reloader = Reloader {
         node: node_sender,
         hooks: hook_config_sender,
+        verify: verify_sender,
         listen,
         rotated_config: rotation_sender,
         writer: zookeeper.writer.clone(),
@@ -294,7 +298,7 @@ fn start_monitors(ctx: &TaskContext, rotated_config: watch::Receiver<Config>, wa
     tokio::spawn(watch_lifecycle(ctx.clone()));
     tokio::spawn(watch_remote(ctx.clone(), rotated_config.clone()));
     tokio::spawn(watch_certificate(ctx.clone(), rotated_config.clone()));
-    tokio::spawn(watch_unlogged_writes(ctx.clone()));
+    tokio::spawn(watch_suspicions(ctx.clone()));
     tokio::spawn(rehearse(ctx.clone(), rotated_config));
     tokio::spawn(Watcher::new(ctx.clone(), watermarks).run());
 }

@@ -7,6 +7,7 @@ mod documents;
 mod init;
 mod output;
 mod status;
+mod verify_due;
 
 use std::fmt::Display;
 use std::process::ExitCode;
@@ -128,6 +129,7 @@ async fn run_subcommand(cli: &Cli, config: &Config, out: &Printer) -> Result<Exi
             let report = crate::verify::verify(config, args.options(), out).await?;
             out.show(&report, &report.text(), report.exit())
         }
+        CliCommand::VerifyDue => verify_due::run(config).await,
         CliCommand::Status { all: true, .. } => {
             let clusters = fleet::summaries(config).await?;
             let text = fleet::text(&clusters, Screen::of_stdout(false).colours);

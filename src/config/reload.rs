@@ -35,6 +35,7 @@ impl Config {
         next.flow_control = new.flow_control;
         next.degrade = new.degrade;
         next.fencing.kill_connections = new.fencing.kill_connections;
+        next.verify = new.verify;
         next.hooks = new.hooks;
         next.http = new.http;
         next.tags = new.tags;

@@ -28,6 +28,7 @@ const FIVE_MINUTES: u64 = 5 * MINUTE;
 const TEN_MINUTES: u64 = 10 * MINUTE;
 const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
+const YEAR: u64 = 365 * DAY;
 
 /// A validated configuration. The fields mirror `agent.yaml.example`.
 #[derive(Debug, Clone, PartialEq, SmartDefault, Serialize, Deserialize)]
@@ -52,6 +53,7 @@ pub struct Config {
     pub degrade: Degrade,
     pub fencing: Fencing,
     pub rejoin: Rejoin,
+    pub verify: Verify,
     pub hooks: Hooks,
     pub http: Http,
     pub route: Route,
@@ -437,6 +439,19 @@ pub struct Rejoin {
     #[default(true)]
     #[serde(deserialize_with = "value::flag")]
     pub rewind: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, SmartDefault, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Verify {
+    /// Whether this agent compares the members' data while its server is the primary.
+    #[default(true)]
+    #[serde(deserialize_with = "value::flag")]
+    pub automatic: bool,
+    /// The age at which a comparison is repeated without a suspicion.
+    #[default(Duration::from_millis(7 * DAY))]
+    #[serde(with = "Millis::<1000, YEAR>")]
+    pub interval: Duration,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, SmartDefault, Serialize, Deserialize)]

@@ -15,7 +15,8 @@ use mysql_ha_core::model::time::Wall;
 use mysql_ha_core::readiness::{self, Readiness};
 use mysql_ha_core::report::health_checks::HealthCheck;
 use mysql_ha_core::report::status::{LinkStatus, is_silenced};
-use mysql_ha_core::verification;
+use mysql_ha_core::verification::{self, DataState};
+use strum::VariantArray as _;
 
 /// `fences_total{rung}` of a fence that found the server already read-only or dead.
 pub const NO_STEP: &str = "none";
@@ -285,6 +286,14 @@ fn add_topology_gauges(scrape: &Scrape, ctx: &Context<'_>) {
 
     let help = "Whether 'verify' has found that this server's data differs.";
     scrape.gauge("data_differs", help, Some(verification::differs(topology, ctx.me())));
+
+    let current = ctx.data_state(ctx.me());
+    let states = scrape.gauge_vec("data_state", "What is known about this server's data.", &["state"]);
+    for &state in DataState::VARIANTS {
+        states
+            .with_label_values(&[state.code()])
+            .set(f64::from(state == current));
+    }
 
     if let Some(verification) = verification::of(topology, ctx.me())
         && let Some(verified_at) = &verification.at

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::Reporter;
 use crate::config::Config;
 use crate::local_server::target::own_target;
+use crate::mysql::actions::clone;
 use crate::mysql::admin::clone_checks::{self, GateError};
 use crate::mysql::connection::error::MysqlError;
 use crate::operations::session::{self, Tree};
@@ -26,6 +27,7 @@ use mysql_ha_core::model::rejoin::RejoinRequest;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::recovery::gate::Cleared;
 use mysql_ha_core::recovery::preconditions::{PendingClone, clone_plan, cluster_blocker, donor, rejoin_blocker};
+use mysql_ha_core::report::status;
 
 /// How long the agent may take to report that it has seen the request.
 const ACK_TIMEOUT: Duration = Duration::from_secs(15);
@@ -244,6 +246,11 @@ async fn check_clone(
 
     let recipient = own_target(config);
     let donor = recipient.at(&donor.address)?;
+
+    // The checks below explain a server that does not answer.
+    if matches!(clone::has_plugin(&recipient).await, Ok(false)) {
+        return Err(clone::missing_plugin());
+    }
     match clone_checks::check(&plan, &recipient, &donor, &config.heartbeat.schema).await {
         Err(GateError::Mysql(MysqlError::AccessDenied { .. })) if agent.login_denied => {
             Err(Message::new("this server denies the agent's login")
@@ -262,14 +269,14 @@ pub(crate) async fn wait_for_rejoin(
     reporter: &dyn Reporter,
 ) -> Result<String, SubcommandError> {
     let mut start_watch = StartWatch::default();
-    let started = Instant::now();
+    let mut started = Instant::now();
     let mut report_deadline = Instant::now() + ACK_TIMEOUT;
 
     let result = loop {
         let snapshot = tree.now();
         if let Some(record) = reported_progress(&snapshot, &config.name, request) {
             match record.progress {
-                RejoinProgress::Done => break Ok(format!("{}: {}\n", config.name, record.detail)),
+                RejoinProgress::Done => break Ok(describe_success(&snapshot, &config.name, record)),
                 RejoinProgress::Failed => {
                     let why = record.detail.clone().context(&config.name);
                     break Err(SubcommandError::new(Exit::No, why));
@@ -277,6 +284,11 @@ pub(crate) async fn wait_for_rejoin(
                 _ => reporter.rejoin(Some(record)),
             }
 
+            // The comparison before a clone takes as long as reading the data.
+            if let Some(comparison) = &snapshot.agents[&config.name].record.comparison {
+                reporter.progress(&format!("comparing data {}", comparison.detail));
+                started = Instant::now();
+            }
             if start_watch.timed_out(record.progress, started.elapsed()) {
                 break Err(withdraw(config, request, &record.detail));
             }
@@ -295,6 +307,15 @@ pub(crate) async fn wait_for_rejoin(
 
     reporter.rejoin(None);
     result
+}
+
+/// Describes a completed rejoin, and the rows that were saved before a clone.
+fn describe_success(snapshot: &ClusterSnapshot, name: &str, record: &RejoinRecord) -> String {
+    let mut text = format!("{name}: {}\n", record.detail);
+    if let Some(warning) = status::saved_rows(&snapshot.agents[name].record) {
+        text.push_str(&format!("warning: {warning}\n"));
+    }
+    text
 }
 
 /// Returns what the agent on `name` reports about `request`. `None` without such a report or a complete snapshot.

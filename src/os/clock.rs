@@ -29,6 +29,12 @@ pub fn wall_after(length: Duration) -> Option<Wall> {
     Some(Wall(format!("{time:.3}")))
 }
 
+/// Returns the wall-clock time `length` ago, like [`wall`].
+pub fn wall_before(length: Duration) -> Wall {
+    let time = jiff::Timestamp::now().checked_sub(length).unwrap_or_default();
+    Wall(format!("{time:.3}"))
+}
+
 /// Returns the time between two timestamps, for display. `None` if it is negative or either is invalid.
 pub fn between(earlier: &Wall, later: &Wall) -> Option<Duration> {
     let earlier: jiff::Timestamp = earlier.0.parse().ok()?;

@@ -287,7 +287,7 @@ async fn check_own_data(restorer: &mut Restorer<'_>) -> Result<GtidSet, RestoreE
         server
             .ineligible
             .iter()
-            .any(|problem| problem.kind == IneligibleKind::Filters)
+            .any(|problem| problem.kind == IneligibleKind::MissingData)
     });
     let was_incomplete = match recorded {
         Some(restore) => matches!(restore.phase, RestorePhase::Loading | RestorePhase::NeedsClone),

@@ -139,6 +139,7 @@ async fn compare(restorer: &Restorer<'_>) -> Result<(), RestoreError> {
         members: vec![name.to_owned()],
         paths: Vec::new(),
         accept: Vec::new(),
+        accept_rows: Vec::new(),
         reset_accepted: false,
         timeout: VERIFY_TIMEOUT,
     };

@@ -112,7 +112,7 @@ fn has_complete_logs(snapshot: &ClusterSnapshot, name: &str) -> bool {
     };
 
     let logging_problems = [
-        IneligibleKind::Filters,
+        IneligibleKind::MissingData,
         IneligibleKind::BinaryLog,
         IneligibleKind::SeveralSources,
     ];

@@ -1,5 +1,8 @@
 //! Connects to the source, and to the members that are compared with it.
 
+use std::collections::BTreeSet;
+
+use super::objects::Scope;
 use super::report::{Gap, Report, Subject};
 use super::roles::{Roles, Source};
 use super::servers::{Server, describe};
@@ -13,7 +16,29 @@ use mysql_ha_core::model::records::{IneligibleKind, Member, Topology};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 /// The MySQL role that holds the agent's privileges.
-pub(super) const AGENT_ROLE: &str = "mysql_ha_agent";
+const AGENT_ROLE: &str = "mysql_ha_agent";
+
+/// Returns the scope of a comparison of everything.
+pub(super) fn scope(config: &Config, roles: &Roles) -> Scope {
+    Scope {
+        paths: Vec::new(),
+        heartbeat_schema: config.heartbeat.schema.clone(),
+        managed_users: managed_users(config, roles),
+        accepted_rows: roles.topology.accepted_rows.clone(),
+    }
+}
+
+/// Returns the names of the replication accounts, and of the agent's account and role.
+fn managed_users(config: &Config, roles: &Roles) -> BTreeSet<String> {
+    let mut users: BTreeSet<String> = roles.topology.durability.accounts.values().flatten().cloned().collect();
+    for agent in roles.tree.now().agents.values() {
+        users.insert(agent.record.replication_user.clone());
+    }
+
+    users.insert(config.mysql.user.clone());
+    users.insert(AGENT_ROLE.to_owned());
+    users
+}
 
 /// Returns the source, followed by each of `report.members` that can be read. Reports the others as not compared.
 ///
@@ -110,7 +135,7 @@ fn intended_filters(snapshot: &ClusterSnapshot, topology: &Topology, name: &str)
 /// Connects to a server, and checks the account's privileges and the server's identity. `expected_uuid` is `None` for
 /// an external source.
 async fn open_reader(target: &Target, expected_uuid: Option<&str>) -> Result<Reader, Message> {
-    let mut reader = match Reader::open(target).await {
+    let mut reader = match Reader::open(target, &PRIVILEGES).await {
         Ok(Ok(reader)) => reader,
         Ok(Err(missing_privileges)) => {
             let problem = format!("the account {} lacks {}", target.user(), missing_privileges.join(", "));

@@ -1,8 +1,12 @@
 //! `verify`: compares the members' data with the primary's, or with that of a standby's source
 //! (`docs/guides/verify.md`). It runs in its own process, and writes only its conclusions to `topology`.
 
+pub(crate) mod automatic;
+mod checkpoint;
 mod connect;
+mod keyless;
 mod objects;
+mod pace;
 mod record;
 mod repairs;
 pub(crate) mod report;
@@ -10,25 +14,28 @@ mod roles;
 mod rows;
 mod scan;
 mod servers;
+mod snapshots;
 mod suspects;
+mod walk;
 
 use std::collections::BTreeSet;
 use std::hash::RandomState;
 use std::time::Duration;
 
 use crate::config::Config;
-use crate::operations::Reporter;
+use crate::operations::{Reporter, session};
 use crate::os::clock;
 use crate::os::runtime::exit::{SubcommandError, refused, usage};
-use connect::AGENT_ROLE;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::Topology;
 use mysql_ha_core::verification;
-use objects::Scope;
-use record::FinishedRun;
+use objects::{ListedTable, Scope};
+use pace::Pace;
+use record::Findings;
 use report::{Difference, Gap, Report, Subject, path_of};
 use roles::Roles;
 use servers::{Comparison, FIRST_MEMBER, SOURCE, Server};
+use walk::Walk;
 
 /// The options, which `docs/reference/cli.md` describes.
 pub(crate) struct Options {
@@ -36,6 +43,8 @@ pub(crate) struct Options {
     /// Each is `schema` or `schema.table`.
     pub paths: Vec<String>,
     pub accept: Vec<String>,
+    /// Each is `schema.table`.
+    pub accept_rows: Vec<String>,
     pub reset_accepted: bool,
     pub timeout: Duration,
 }
@@ -64,20 +73,20 @@ pub(crate) async fn verify(
         .collect();
     let unlogged_sessions = warn_of_unlogged_sessions(&mut servers[SOURCE], reporter).await;
 
-    let scope = Scope {
-        paths: options.paths.clone(),
-        heartbeat_schema: config.heartbeat.schema.clone(),
-        managed_users: managed_users(config, &roles),
-    };
+    let mut scope = connect::scope(config, &roles);
+    scope.paths.clone_from(&options.paths);
+    scope.accepted_rows = accepted_rows(&roles.topology, &options);
     let mut comparison = Comparison {
         servers,
         roles: &mut roles,
         report: &mut report,
         reporter,
         timeout: options.timeout,
+        pace: Pace::full(),
+        activity: String::new(),
         secret: RandomState::new(),
     };
-    let unmatched_paths = match objects::compare(&mut comparison, &scope).await {
+    let unmatched_paths = match compare(&mut comparison, &scope, &options.accept_rows).await {
         Ok(unmatched_paths) => unmatched_paths,
         Err(why) => {
             comparison.add_gap_on_all_members(&Subject::everything("the rest"), &why);
@@ -93,18 +102,56 @@ pub(crate) async fn verify(
     report.conclude();
     exclude_standby(&mut report, &roles.topology);
 
-    let run = FinishedRun {
-        scope: &scope,
+    let findings = Findings {
         report: &report,
         accepted_gaps: &accepted_gaps,
         reached_members: &reached_members,
+        includes: &|_, record_name| scope.contains(path_of(record_name)),
+        finished_members: if scope.is_everything() { &reached_members } else { &[] },
         started: &started,
     };
-    report.findings = match run.record(&roles).await {
+    let add_result = |now: &Topology| {
+        let mut next = findings.added_to(&roles.topology, now)?;
+        next.accepted_rows = accepted_rows(now, &options);
+        Ok(next)
+    };
+    report.findings = match session::update_topology(&roles.tree, add_result).await {
         Ok(topology) => recorded_findings(&topology),
         Err(error) => vec![error.full_message().context("the result was not recorded")],
     };
     Ok(report)
+}
+
+/// Compares everything in `scope`. Returns the paths in it, and those of `named_tables`, that match nothing on the
+/// source. An error ends the comparison.
+async fn compare(
+    comparison: &mut Comparison<'_>,
+    scope: &Scope,
+    named_tables: &[String],
+) -> Result<Vec<String>, Message> {
+    let listing = objects::compare(comparison, scope).await?;
+    let tables: Vec<&ListedTable> = listing.tables.iter().collect();
+
+    let mut unmatched_paths = named_tables.to_vec();
+    unmatched_paths.retain(|path| tables.iter().all(|table| table.name.to_string() != *path));
+    unmatched_paths.extend(listing.unmatched_paths);
+
+    let mut walk = Walk::default();
+    for position in 0..tables.len() {
+        let progress = format!("table {} of {}", position + 1, tables.len());
+        walk.compare_first(comparison, &tables[position..], &progress).await?;
+    }
+    walk.compare_new_tables(comparison, scope).await?;
+    Ok(unmatched_paths)
+}
+
+/// Returns the tables whose rows are meant to differ, according to `topology` and `options`.
+fn accepted_rows(topology: &Topology, options: &Options) -> BTreeSet<String> {
+    let mut tables = BTreeSet::from_iter(options.accept_rows.iter().cloned());
+    if !options.reset_accepted {
+        tables.extend(topology.accepted_rows.iter().cloned());
+    }
+    tables
 }
 
 /// Returns the replicas to compare: those that are `named`, or all of them if `named` is empty.
@@ -134,18 +181,6 @@ fn select_members(topology: &Topology, named: &[String]) -> Result<Vec<String>, 
         return Err(usage(problem.with_hint("name a replica")));
     }
     Ok(replicas)
-}
-
-/// Returns the names of the replication accounts, and of the agent's account and role.
-fn managed_users(config: &Config, roles: &Roles) -> BTreeSet<String> {
-    let mut users: BTreeSet<String> = roles.topology.durability.accounts.values().flatten().cloned().collect();
-    for agent in roles.tree.now().agents.values() {
-        users.insert(agent.record.replication_user.clone());
-    }
-
-    users.insert(config.mysql.user.clone());
-    users.insert(AGENT_ROLE.to_owned());
-    users
 }
 
 /// Warns about each session on the source that has `sql_log_bin` off, and returns their ids.
@@ -244,7 +279,7 @@ fn warn_of_unused_accept_names(names: &[String], differences: &[Difference], gap
 
         if !matches_difference && !matches_gap {
             let warning = Message::new(format!("--accept {name} matches nothing"))
-                .with_hint("check the name; differing rows need a repair");
+                .with_hint("check the name; differing rows need a repair, or --accept-rows");
             reporter.note(&warning.to_string());
         }
     }

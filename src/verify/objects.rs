@@ -4,18 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::repairs::{self, Presence};
 use super::report::{ACCOUNTS, Subject, part_name, path_contains};
-use super::rows;
-use super::scan::TableName;
 use super::servers::{Comparison, Failure, SOURCE};
 use super::suspects::{Mismatch, Outcome};
 use crate::mysql::checksum::catalog::{self, Object, SYSTEM_SCHEMAS, SYSTEM_USERS};
-use crate::mysql::checksum::reader::{Key, Query, Reader};
+use crate::mysql::checksum::reader::{Key, Query};
 use mysql_ha_core::eligibility::filters::excluding;
 use mysql_ha_core::model::message::Message;
+use mysql_ha_core::model::rejoin::TableName;
 use mysql_ha_core::verification::Kind;
-
-/// The maximum number of times that the tables are listed again to find renamed ones.
-const MAX_LISTINGS: usize = 100;
 
 /// What to compare.
 pub(super) struct Scope {
@@ -25,6 +21,8 @@ pub(super) struct Scope {
     pub heartbeat_schema: String,
     /// The agent's account and role, and the replication accounts. They are not compared.
     pub managed_users: BTreeSet<String>,
+    /// The tables whose rows are meant to differ.
+    pub accepted_rows: BTreeSet<String>,
 }
 
 impl Scope {
@@ -38,7 +36,7 @@ impl Scope {
     }
 
     /// Returns whether anything in `schema` is to be compared.
-    fn touches(&self, schema: &str) -> bool {
+    pub(super) fn touches(&self, schema: &str) -> bool {
         if schema == self.heartbeat_schema || SYSTEM_SCHEMAS.contains(&schema) {
             return false;
         }
@@ -126,129 +124,92 @@ struct SourceObject {
     members: Vec<usize>,
 }
 
-/// Compares everything in `scope`. Returns the paths in it that match nothing on the source. An error ends the
-/// comparison.
-pub(super) async fn compare(comparison: &mut Comparison<'_>, scope: &Scope) -> Result<Vec<String>, Message> {
+/// A table of the source.
+pub(super) struct ListedTable {
+    pub name: TableName,
+    /// The members on which its rows are to be compared.
+    pub members: Vec<usize>,
+    /// Those of them that have another definition of it.
+    pub redefined_on: Vec<usize>,
+}
+
+/// What the source has in the scope.
+pub(super) struct Listing {
+    /// The tables, sorted by their paths.
+    pub tables: Vec<ListedTable>,
+    /// The paths in the scope that match nothing.
+    pub unmatched_paths: Vec<String>,
+}
+
+/// Compares the accounts and definitions in `scope`. An error ends the comparison.
+pub(super) async fn compare(comparison: &mut Comparison<'_>, scope: &Scope) -> Result<Listing, Message> {
     let members = comparison.active_members();
     if scope.is_everything() {
+        comparison.begin("the accounts".to_owned());
         compare_accounts(comparison, scope).await?;
     }
     let schemas = compare_definitions(comparison, scope, Group::Schemas, &catalog::schemas(), members).await?;
 
-    let mut walk = Walk {
-        scope,
+    let mut listing = Listing {
+        tables: Vec::new(),
         unmatched_paths: scope.paths.clone(),
-        visited_tables: BTreeSet::new(),
     };
     for (position, schema) in schemas.iter().enumerate() {
-        let progress = format!("schema {} of {}", position + 1, schemas.len());
+        let name = &schema.object.name;
+        comparison.begin(format!(
+            "schema {} of {}: the definitions in {name}",
+            position + 1,
+            schemas.len()
+        ));
+
+        let group = Group::InSchema(name);
         let members = comparison.active_among(&schema.members);
-        walk.compare_schema(comparison, &schema.object.name, members, &progress)
-            .await?;
-    }
+        let objects = compare_definitions(comparison, scope, group, &catalog::objects(name), members).await?;
 
-    for _ in 0..MAX_LISTINGS {
-        let found_all = walk.compare_new_tables(comparison).await?;
-        if found_all {
-            return Ok(walk.unmatched_paths);
+        listing.unmatched_paths.retain(|path| path != name);
+        for found in objects {
+            let subject = group.subject_of(&found.object);
+            listing.unmatched_paths.retain(|path| *path != subject.path);
+
+            if found.object.kind == "table" {
+                let table = TableName {
+                    schema: name.clone(),
+                    table: found.object.name,
+                };
+                listing.tables.push(listed(comparison, scope, table, found.members));
+            }
         }
     }
-    Err(Message::new("tables keep being renamed or dropped before they are read").with_hint("try again"))
+
+    listing.tables.sort_by_cached_key(|table| table.name.to_string());
+    Ok(listing)
 }
 
-/// How far the walk through the schemas has come.
-struct Walk<'a> {
-    scope: &'a Scope,
-    /// The paths in `scope` that have matched nothing on the source so far.
-    unmatched_paths: Vec<String>,
-    /// The tables that need not be read again.
-    visited_tables: BTreeSet<TableName>,
-}
-
-impl Walk<'_> {
-    /// Compares the definitions in `schema`, and then the rows of its tables. `progress` starts each progress message.
-    async fn compare_schema(
-        &mut self,
-        comparison: &mut Comparison<'_>,
-        schema: &str,
-        members: Vec<usize>,
-        progress: &str,
-    ) -> Result<(), Message> {
+/// Returns the entry of a table that `members` have too. Its rows are compared there unless they are meant to differ.
+pub(super) fn listed(
+    comparison: &mut Comparison<'_>,
+    scope: &Scope,
+    name: TableName,
+    mut members: Vec<usize>,
+) -> ListedTable {
+    let subject = Subject::table(&name);
+    if scope.accepted_rows.contains(&subject.path) {
         comparison
-            .reporter
-            .progress(&format!("{progress}: the definitions in {schema}"));
-        let group = Group::InSchema(schema);
-        let objects = compare_definitions(comparison, self.scope, group, &catalog::objects(schema), members).await?;
-
-        self.unmatched_paths.retain(|path| path != schema);
-        for found in &objects {
-            let found_path = group.subject_of(&found.object).path;
-            self.unmatched_paths.retain(|path| *path != found_path);
-        }
-
-        let tables: Vec<&SourceObject> = objects.iter().filter(|found| found.object.kind == "table").collect();
-        for (position, table) in tables.iter().enumerate() {
-            let progress = format!("{progress}, table {} of {}", position + 1, tables.len());
-            let name = TableName::new(schema, &table.object.name);
-            let members = comparison.active_among(&table.members);
-
-            let still_exists = rows::compare(comparison, &name, members, &progress).await?;
-            if still_exists {
-                self.visited_tables.insert(name);
-            }
-        }
-        Ok(())
+            .report
+            .exclude(format!("the rows of {name}, by --accept-rows"));
+        members.clear();
     }
 
-    /// Lists the tables again and compares the rows of those not visited yet, so that a renamed table is not missed.
-    /// Returns false if one of them has disappeared before it was read to the end.
-    async fn compare_new_tables(&mut self, comparison: &mut Comparison<'_>) -> Result<bool, Message> {
-        let mut found_all = true;
-
-        for name in list_source_tables(comparison).await? {
-            let path = name.path();
-            let is_in_scope = self.scope.touches(&name.schema) && self.scope.contains(&path);
-            if !is_in_scope || self.visited_tables.contains(&name) {
-                continue;
-            }
-
-            let mut members = comparison.active_members();
-            members.retain(|&member| {
-                let server = &comparison.servers[member];
-                let is_reported = comparison.report.has_rows_in_question(&server.name, &path);
-                let is_filtered = excluding(&server.filters, &name.schema, Some(&name.table)).is_some();
-                !is_reported && !is_filtered
-            });
-
-            let still_exists = rows::compare(comparison, &name, members, "new tables").await?;
-            if still_exists {
-                self.visited_tables.insert(name);
-            } else {
-                found_all = false;
-            }
-        }
-        Ok(found_all)
+    let mut redefined_on = members.clone();
+    redefined_on.retain(|&member| {
+        let member_name = &comparison.servers[member].name;
+        comparison.report.has_different_definition(member_name, &subject)
+    });
+    ListedTable {
+        name,
+        members,
+        redefined_on,
     }
-}
-
-/// Returns the source's tables in all schemas. If they cannot be listed, reports that and returns none.
-async fn list_source_tables(comparison: &mut Comparison<'_>) -> Result<Vec<TableName>, Message> {
-    let subject = Subject::everything("the list of tables");
-    let mut members = comparison.active_members();
-    let list = async |comparison: &mut Comparison<'_>, _: &[usize]| {
-        let tables = comparison.reader(SOURCE).digests(&catalog::tables()).await;
-        tables.map_err(|error| Failure::Mysql(SOURCE, error))
-    };
-    let Some(tables) = comparison.attempt(&subject, &mut members, list).await? else {
-        return Ok(Vec::new());
-    };
-
-    // In this listing, a table's `subject` is its schema.
-    let names = tables
-        .keys()
-        .map(Object::of)
-        .map(|table| TableName::new(&table.subject, &table.name));
-    Ok(names.collect())
 }
 
 /// Compares all accounts except those of MySQL itself, the agent and replication.
@@ -388,7 +349,7 @@ async fn report_mismatch(comparison: &mut Comparison<'_>, group: Group<'_>, memb
         return;
     }
 
-    let kind = difference_kind(comparison.reader(member), &object, group, presence).await;
+    let kind = difference_kind(comparison, member, &object, group, presence).await;
     let subject = group.subject_of(&object);
     let source_name = &comparison.servers[SOURCE].name;
     let what = match presence {
@@ -407,6 +368,7 @@ async fn report_mismatch(comparison: &mut Comparison<'_>, group: Group<'_>, memb
         difference.accept_as = Some(group.accept_name(&object));
         difference.record_name = group.definition_record_name(&object);
         difference.hint = Some(hint);
+        difference.is_missing = presence == Presence::OnlySource && ["schema", "table"].contains(&object.kind.as_str());
     } else {
         // A whole table or schema is missing or extra, and its rows were not read.
         let difference = comparison.add_difference(member, subject, kind, what, &[]);
@@ -416,20 +378,27 @@ async fn report_mismatch(comparison: &mut Comparison<'_>, group: Group<'_>, memb
 
 /// Returns whether a differing object means missing rows, extra rows, or only another definition.
 ///
-/// A table or schema that only the member has counts as extra rows, unless it is known to be empty.
-async fn difference_kind(member_reader: &mut Reader, object: &Object, group: Group<'_>, presence: Presence) -> Kind {
+/// A table or schema that only one side has counts as rows, unless it is known to be empty.
+async fn difference_kind(
+    comparison: &mut Comparison<'_>,
+    member: usize,
+    object: &Object,
+    group: Group<'_>,
+    presence: Presence,
+) -> Kind {
     let (schema, table) = match (object.kind.as_str(), group) {
         ("table", Group::InSchema(schema)) => (schema, Some(object.name.as_str())),
         ("schema", _) => (object.name.as_str(), None),
         _ => return Kind::Definition,
     };
+    let (owner, kind) = match presence {
+        Presence::Both => return Kind::Definition,
+        Presence::OnlySource => (SOURCE, Kind::MissingRows),
+        Presence::OnlyMember => (member, Kind::ExtraRows),
+    };
 
-    match presence {
-        Presence::Both => Kind::Definition,
-        Presence::OnlySource => Kind::MissingRows,
-        Presence::OnlyMember => match member_reader.has_rows(schema, table).await {
-            Ok(false) => Kind::Definition,
-            Ok(true) | Err(_) => Kind::ExtraRows,
-        },
+    match comparison.reader(owner).has_rows(schema, table).await {
+        Ok(false) => Kind::Definition,
+        Ok(true) | Err(_) => kind,
     }
 }

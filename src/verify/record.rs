@@ -1,36 +1,32 @@
-//! Stores the result of `verify` in `topology`, where the agents act on it.
+//! Adds the result of a comparison to `topology`, where the agents act on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::objects::Scope;
 use super::report::{Difference, Gap, Report, path_of};
-use super::roles::{self, Roles};
-use crate::operations::session;
-use crate::os::runtime::exit::SubcommandError;
+use super::roles;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::Topology;
 use mysql_ha_core::model::time::Wall;
 use mysql_ha_core::verification::{self, Compared, Deviation};
 
-/// What a run of `verify` has looked at, and what it has found.
-pub(super) struct FinishedRun<'a> {
-    pub scope: &'a Scope,
+/// What a comparison, or a part of one, has looked at and found.
+pub(super) struct Findings<'a> {
     pub report: &'a Report,
     /// The gaps that `--accept` has removed from the report.
     pub accepted_gaps: &'a [Gap],
-    /// The members that `verify` could connect to. Only they have a result.
+    /// The members that could be reached. Only they have a result.
     pub reached_members: &'a [String],
+    /// Says whether it was to compare a member's object, given by its record name.
+    pub includes: &'a dyn Fn(&str, &str) -> bool,
+    /// The members on which nothing else remains to be compared.
+    pub finished_members: &'a [String],
     pub started: &'a Wall,
 }
 
-impl FinishedRun<'_> {
-    /// Writes the result to ZooKeeper, and returns the new topology. Fails if the roles have changed during the run.
-    pub(super) async fn record(&self, roles: &Roles) -> Result<Topology, SubcommandError> {
-        session::update_topology(&roles.tree, |now| self.updated_topology(&roles.topology, now)).await
-    }
-
-    /// Returns `now` with the result of each reached member that still has the same server as `at_start`.
-    fn updated_topology(&self, at_start: &Topology, now: &Topology) -> Result<Topology, Message> {
+impl Findings<'_> {
+    /// Returns `now` with the result of each reached member that still has the same server as `at_start`. Fails if the
+    /// roles have changed.
+    pub(super) fn added_to(&self, at_start: &Topology, now: &Topology) -> Result<Topology, Message> {
         if !roles::is_unchanged(at_start, now) {
             return Err(Message::new("the roles have changed"));
         }
@@ -49,8 +45,8 @@ impl FinishedRun<'_> {
             let result = Compared {
                 differences: self.deviations(member),
                 accepted: self.fully_accepted_names(member),
-                is_complete: is_current && self.scope.is_everything() && !self.report.has_gaps(member),
-                covers: Box::new(move |record_name| self.has_compared(member, path_of(record_name))),
+                is_complete: is_current && self.finished_members.contains(member) && !self.report.has_gaps(member),
+                covers: Box::new(move |record_name| self.has_compared(member, record_name)),
             };
             results.insert(member.as_str(), result);
         }
@@ -84,10 +80,10 @@ impl FinishedRun<'_> {
         &accepted - &not_accepted
     }
 
-    /// Returns whether the object at `path` was compared in full on `member`.
-    fn has_compared(&self, member: &str, path: &str) -> bool {
+    /// Returns whether the object with this record name was compared in full on `member`.
+    fn has_compared(&self, member: &str, record_name: &str) -> bool {
         let mut gaps = self.report.not_compared.iter().chain(self.accepted_gaps);
-        self.scope.contains(path) && !gaps.any(|gap| gap.affects(member, path))
+        (self.includes)(member, record_name) && !gaps.any(|gap| gap.affects(member, path_of(record_name)))
     }
 }
 
@@ -100,6 +96,6 @@ fn record_names(differences: &[Difference], member: &str) -> BTreeSet<String> {
         .collect()
 }
 
-fn server_uuid<'a>(topology: &'a Topology, name: &str) -> Option<&'a str> {
+pub(super) fn server_uuid<'a>(topology: &'a Topology, name: &str) -> Option<&'a str> {
     topology.members.get(name).map(|member| member.server_uuid.as_str())
 }

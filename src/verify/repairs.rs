@@ -25,6 +25,9 @@ pub(super) fn hint(object: &Object, schema: Option<&str>, presence: Presence, so
 
     match (presence, object.kind.as_str()) {
         (Presence::OnlyMember, _) => format!("if it is not needed, run on {source}: DROP {kind} IF EXISTS {name}"),
+        (Presence::OnlySource, "table" | "schema") => {
+            format!("run what SHOW CREATE {kind} {name} prints on {source}, with IF NOT EXISTS")
+        }
         // Every server would run a replicated ALTER TABLE, and it would fail on one side.
         (_, "table") => format!(
             "compare SHOW CREATE TABLE {name} on both servers, and change it on {member} alone \

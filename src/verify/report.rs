@@ -4,7 +4,8 @@ use serde::{Serialize, Serializer};
 
 use crate::os::runtime::exit::Exit;
 use mysql_ha_core::model::message::Message;
-use mysql_ha_core::verification::Kind;
+use mysql_ha_core::model::rejoin::TableName;
+use mysql_ha_core::verification::{IN_MEMORY, Kind};
 
 /// The path of every account.
 pub(crate) const ACCOUNTS: &str = "(accounts)";
@@ -33,6 +34,10 @@ impl Subject {
         }
     }
 
+    pub(super) fn table(name: &TableName) -> Self {
+        Self::new(format!("table {name}"), name.to_string())
+    }
+
     /// Returns a subject that contains every path, and that the report calls `description`.
     pub(super) fn everything(description: impl Into<String>) -> Self {
         Self::new(description, "")
@@ -55,7 +60,7 @@ pub(super) fn path_contains(outer: &str, inner: &str) -> bool {
 }
 
 /// One way in which a member differs from the source.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Clone, Serialize)]
 pub(crate) struct Difference {
     pub member: String,
     #[serde(flatten)]
@@ -66,7 +71,7 @@ pub(crate) struct Difference {
     /// The smallest repair, unless that is the one in the member's finding.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
-    /// Its name for `--accept`. `None` for rows, because accepting them would hide every later loss in that table.
+    /// Its name for `--accept`. `None` for rows, which only `--accept-rows` accepts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub accept_as: Option<String>,
     /// An SQL condition for the range of keys that has the differing rows.
@@ -79,6 +84,9 @@ pub(crate) struct Difference {
     /// ([`part_name`]), so that it never hides differing rows.
     #[serde(skip)]
     pub record_name: String,
+    /// The member does not have the table or schema at all.
+    #[serde(skip)]
+    pub is_missing: bool,
     /// Equal for members that differ in the same way. It is keyed with a secret of this run.
     #[serde(skip)]
     pub fingerprint: u64,
@@ -130,12 +138,17 @@ pub(super) fn path_of(name: &str) -> &str {
         return ACCOUNTS;
     }
 
-    for part_start in [" (definition)", " (trigger ", " (column "] {
+    for part_start in [" (definition)", " (trigger ", " (column ", IN_MEMORY] {
         if let Some((path, _)) = name.rsplit_once(part_start) {
             return path;
         }
     }
     name
+}
+
+/// Returns whether a [`Difference::record_name`] is that of a table's rows, or of a part of them.
+pub(super) fn is_about_rows(name: &str) -> bool {
+    path_of(name) == name || name.ends_with(IN_MEMORY) || name.contains(" (column ")
 }
 
 /// Returns `text` as one shell argument, quoted if necessary.
@@ -151,7 +164,7 @@ pub(crate) fn shell_word(text: &str) -> String {
 }
 
 /// Something that could not be compared.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Clone, Serialize)]
 pub(crate) struct Gap {
     pub member: String,
     #[serde(flatten)]
@@ -183,7 +196,7 @@ pub(crate) struct Report {
     pub members: Vec<String>,
     /// The number of tables whose rows were read.
     pub tables: u64,
-    /// The approximate number of rows that were read, not counting tables without a key.
+    /// The approximate number of rows that were read.
     pub rows: u64,
     pub differences: Vec<Difference>,
     /// The differences that an operator has accepted. They do not count for `result`.
@@ -240,7 +253,8 @@ impl Report {
     /// Returns whether a member's rows at `path` differ, or could not be compared.
     pub(super) fn has_rows_in_question(&self, member: &str, path: &str) -> bool {
         let rows_differ = self.differences.iter().any(|difference| {
-            difference.kind != Kind::Definition && difference.member == member && difference.subject.contains(path)
+            let affects_table = difference.kind != Kind::Definition || difference.is_missing;
+            affects_table && difference.member == member && difference.subject.contains(path)
         });
         rows_differ || self.not_compared.iter().any(|gap| gap.affects(member, path))
     }
@@ -286,6 +300,17 @@ impl Report {
             lines.push(format!(
                 "{} more differences; --json lists them",
                 self.differences.len() - MAX_LISTED
+            ));
+        }
+
+        if let Some(rows) = self
+            .differences
+            .iter()
+            .find(|difference| difference.accept_as.is_none())
+        {
+            let table = shell_word(&rows.subject.path);
+            lines.push(format!(
+                "hint: only if a table's rows are meant to differ, run: mysql-ha-agent verify --accept-rows {table}"
             ));
         }
 

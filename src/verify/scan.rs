@@ -1,7 +1,6 @@
 //! Compares the rows of one table, range by range, and narrows down each range that differs.
 
 use std::collections::BTreeMap;
-use std::hash::BuildHasher;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -9,23 +8,14 @@ use tokio::time::Instant;
 use super::report::{Subject, part_name};
 use super::servers::{Comparison, Failure, Round, SOURCE};
 use super::suspects::{Mismatch, row_kind};
+use super::{keyless, snapshots};
+use crate::mysql::checksum::range_size::{MAX_ROWS, RangeSize};
 use crate::mysql::checksum::reader::{Key, Reader, Summary};
 use crate::mysql::checksum::table::{Index, Range, Table};
 use crate::mysql::connection::error::code;
 use mysql_ha_core::model::message::Message;
+use mysql_ha_core::model::rejoin::TableName;
 use mysql_ha_core::verification::Kind;
-
-/// How long the source should need for one range.
-const RANGE_TIME: Duration = Duration::from_millis(100);
-
-/// The fewest rows in a range that is not being narrowed.
-const MIN_RANGE_ROWS: u64 = 1000;
-
-/// The most rows in a range.
-const MAX_RANGE_ROWS: u64 = 1_000_000;
-
-/// The largest factor by which the size of the ranges grows in one step.
-const MAX_GROWTH: f64 = 4.0;
 
 /// A differing range of at most this many rows is compared row by row.
 const FEW_ROWS: u64 = 500;
@@ -35,30 +25,6 @@ const MAX_RANGES: usize = 20;
 
 /// How many keys of a differing range are shown.
 const EXAMPLES: usize = 3;
-
-/// A table's unquoted name.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct TableName {
-    pub schema: String,
-    pub table: String,
-}
-
-impl TableName {
-    pub(super) fn new(schema: &str, table: &str) -> Self {
-        Self {
-            schema: schema.to_owned(),
-            table: table.to_owned(),
-        }
-    }
-
-    pub(super) fn path(&self) -> String {
-        format!("{}.{}", self.schema, self.table)
-    }
-
-    pub(super) fn subject(&self) -> Subject {
-        Subject::new(format!("table {}.{}", self.schema, self.table), self.path())
-    }
-}
 
 /// What to do next with a range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -154,8 +120,7 @@ pub(super) struct Scan<'a> {
     index: Option<Index>,
     /// The remaining work, as a stack: the next task is last.
     tasks: Vec<Task>,
-    /// How many rows the next range should have.
-    range_rows: u64,
+    range_size: RangeSize,
     /// The end of the next range, if the source has looked it up in advance.
     next_boundary: Option<Boundary>,
     /// The duration of a trivial statement on the source.
@@ -173,7 +138,7 @@ impl<'a> Scan<'a> {
             has_started: false,
             index: None,
             tasks: Vec::new(),
-            range_rows: MIN_RANGE_ROWS,
+            range_size: RangeSize::default(),
             next_boundary: None,
             latency: Duration::ZERO,
             differing: BTreeMap::new(),
@@ -187,13 +152,11 @@ impl<'a> Scan<'a> {
         mut members: Vec<usize>,
         progress: &str,
     ) -> Result<bool, Message> {
-        let subject = self.name.subject();
+        let subject = Subject::table(self.name);
 
         loop {
             let rows = comparison.report.rows;
-            comparison
-                .reporter
-                .progress(&format!("{progress}: {}, {rows} rows so far", subject.path));
+            comparison.begin(format!("{progress}: {}, {rows} rows so far", subject.path));
 
             let step = async |comparison: &mut Comparison<'_>, members: &[usize]| self.step(comparison, members).await;
             let Some(has_more_work) = comparison.attempt(&subject, &mut members, step).await? else {
@@ -237,7 +200,7 @@ impl<'a> Scan<'a> {
         };
 
         if !self.has_started || self.index != table.index {
-            self.start_over(&table);
+            self.start_over(&table, comparison.pace.statement_time);
         }
 
         let task = self.tasks.last().cloned().expect("a scan ends with its last task");
@@ -249,8 +212,8 @@ impl<'a> Scan<'a> {
         Ok(!self.tasks.is_empty())
     }
 
-    /// Replaces all tasks with one for the whole table.
-    fn start_over(&mut self, table: &Table) {
+    /// Replaces all tasks with one for the whole table. Each of its ranges should take `range_time`.
+    fn start_over(&mut self, table: &Table, range_time: Duration) {
         // Without an index, the table cannot be divided into ranges.
         let step = if table.index.is_some() {
             Step::Advance
@@ -265,17 +228,17 @@ impl<'a> Scan<'a> {
         }];
         self.has_started = true;
         self.index = table.index.clone();
+        self.range_size = RangeSize::new(table, range_time);
         self.next_boundary = None;
     }
 
     /// Reads the source's definition of the table, restricted to what the `redefined_member` has too, if there is one.
     /// Returns `None` if the table has disappeared on either of them.
     async fn read_definition(&mut self, comparison: &mut Comparison<'_>) -> Result<Option<Table>, Failure> {
-        let TableName { schema, table } = self.name;
-        let token = format!("{:016x}", comparison.secret.hash_one("token"));
+        let token = comparison.token();
 
         let started = Instant::now();
-        let on_source = Table::read(comparison.reader(SOURCE), schema, table, &token).await;
+        let on_source = Table::read(comparison.reader(SOURCE), self.name, &token).await;
         // Reading a definition takes two statements.
         self.latency = started.elapsed() / 2;
         let Some(mut on_source) = on_source.map_err(|error| Failure::Mysql(SOURCE, error))? else {
@@ -283,7 +246,7 @@ impl<'a> Scan<'a> {
         };
 
         if let Some(member) = self.redefined_member {
-            let on_member = Table::read(comparison.reader(member), schema, table, &token).await;
+            let on_member = Table::read(comparison.reader(member), self.name, &token).await;
             let Some(on_member) = on_member.map_err(|error| Failure::Mysql(member, error))? else {
                 return Ok(None);
             };
@@ -298,7 +261,7 @@ impl<'a> Scan<'a> {
 
     /// Reports the columns that only one side has. Their values are data too, so they count as missing or extra rows.
     fn report_columns(&self, comparison: &mut Comparison<'_>, member: usize, on_source: &Table, on_member: &Table) {
-        let path = self.name.path();
+        let path = self.name.to_string();
 
         for (kind, adjective, columns) in [
             (Kind::MissingRows, "missing", on_source.columns_beyond(on_member)),
@@ -306,7 +269,7 @@ impl<'a> Scan<'a> {
         ] {
             for column in columns {
                 let what = format!("{adjective} column {column}");
-                let difference = comparison.add_difference(member, self.name.subject(), kind, what, &[]);
+                let difference = comparison.add_difference(member, Subject::table(self.name), kind, what, &[]);
                 difference.accept_as = Some(format!("{path}.{}", column.trim_matches('`')));
                 difference.record_name = part_name(&path, &format!("column {column}"));
             }
@@ -331,7 +294,7 @@ impl<'a> Scan<'a> {
             Step::Advance => {
                 let boundary = match self.next_boundary.take() {
                     Some(boundary) => boundary,
-                    None => Boundary::find(comparison, SOURCE, table, &task.range, self.range_rows).await?,
+                    None => Boundary::find(comparison, SOURCE, table, &task.range, self.range_size.rows).await?,
                 };
                 self.split(comparison, table, task, boundary, &members).await
             }
@@ -349,6 +312,10 @@ impl<'a> Scan<'a> {
             Step::Summarize { expected_rows } => {
                 let narrowing = self.summarize(comparison, table, task, expected_rows, &members).await?;
                 Ok(narrowing.into_iter().collect())
+            }
+            Step::CompareRows if table.index.is_none() => {
+                keyless::compare(comparison, &Subject::table(self.name), table, &members).await?;
+                Ok(Vec::new())
             }
             Step::CompareRows => {
                 self.compare_rows(comparison, table, &task.range, &members).await?;
@@ -378,7 +345,7 @@ impl<'a> Scan<'a> {
         if key == task.range.after {
             for &member in members {
                 let why = Message::new("MySQL does not find a row by its key");
-                comparison.add_gap(member, self.name.subject(), why);
+                comparison.add_gap(member, Subject::table(self.name), why);
             }
             return Ok(Vec::new());
         }
@@ -397,7 +364,7 @@ impl<'a> Scan<'a> {
                 .map_err(|error| Failure::Mysql(SOURCE, error))?;
             rest.range.to = last_key.or(key);
 
-            let expected_rows = MAX_RANGE_ROWS;
+            let expected_rows = MAX_ROWS;
             let later_rows = task.part(Step::Summarize { expected_rows }, rest.range.to.clone(), None);
             return Ok(vec![first, rest, later_rows]);
         }
@@ -418,7 +385,7 @@ impl<'a> Scan<'a> {
             Ok(summaries) => summaries,
             // The range is too large for one statement. Halve it, and go on with small ranges.
             Err(Failure::Mysql(server, error)) if error.code() == Some(code::QUERY_TIMEOUT) && expected_rows > 1 => {
-                self.range_rows = MIN_RANGE_ROWS;
+                self.range_size.reset();
                 let rows = expected_rows / 2;
                 return Ok(Some(task.with_step(Step::Split { server, rows })));
             }
@@ -428,14 +395,15 @@ impl<'a> Scan<'a> {
         if let Some(key) = summaries.on_source.next_range_end.clone() {
             self.next_boundary = Some(Boundary {
                 key: Some(key),
-                rows: self.range_rows,
+                rows: self.range_size.rows,
             });
         }
 
         let is_first_comparison = task.suspects.is_none();
         if is_first_comparison {
             comparison.report.rows += summaries.on_source.summary.count;
-            self.adjust_range_size(expected_rows, summaries.on_source.elapsed);
+            self.range_size
+                .adjust(expected_rows, summaries.on_source.elapsed, self.latency);
         }
 
         Ok(self.narrowing_task(task.range, &summaries))
@@ -461,7 +429,7 @@ impl<'a> Scan<'a> {
                 && self.next_boundary.is_none()
                 && let Some(rest) = self.upcoming_advance()
             {
-                next_range_end = table.key_at(reader, &rest.range, self.range_rows).await?;
+                next_range_end = table.key_at(reader, &rest.range, self.range_size.rows).await?;
             }
 
             Ok(RangeReading {
@@ -479,14 +447,6 @@ impl<'a> Scan<'a> {
             [.., next, _current] if next.step == Step::Advance => Some(next),
             _ => None,
         }
-    }
-
-    /// Sizes the next ranges so that they take about [`RANGE_TIME`], given that the source needed `elapsed` for `rows`.
-    fn adjust_range_size(&mut self, rows: u64, elapsed: Duration) {
-        let reading_time = elapsed.saturating_sub(self.latency);
-        let factor = RANGE_TIME.div_duration_f64(reading_time).min(MAX_GROWTH);
-        let scaled_rows = (rows as f64 * factor) as u64;
-        self.range_rows = scaled_rows.clamp(MIN_RANGE_ROWS, MAX_RANGE_ROWS);
     }
 
     /// Returns the task that looks more closely at `range`, or `None` if no member needs that.
@@ -531,8 +491,7 @@ impl<'a> Scan<'a> {
 
     /// Returns whether a range with these summaries may contain a difference on `member` that is worth finding.
     fn needs_narrowing(&self, member: usize, on_source: &Summary, on_member: &Summary) -> bool {
-        let is_equal = on_member.digest.is_some() && on_member.digest == on_source.digest;
-        if is_equal {
+        if on_member.matches(on_source) {
             return false;
         }
 
@@ -555,18 +514,16 @@ impl<'a> Scan<'a> {
         members: &[usize],
     ) -> Result<(), Failure> {
         let is_wanted = |member, _: &Key, kind| self.is_worth_finding(member, kind);
-        let converged = comparison.converge(members, &table.rows(range), is_wanted).await?;
+        let outcomes = snapshots::compare(comparison, table, members, &table.rows(range), is_wanted).await?;
 
-        for (member, outcome) in converged.outcomes {
+        for (member, outcome) in outcomes {
             if let Some(key) = outcome.undecided.first() {
-                let rows = if table.index.is_some() {
-                    format!("the row {}", table.describe(key))
-                } else {
-                    "some rows".to_owned()
-                };
-                let why = Message::new(format!("{rows} kept changing, and never matched"))
-                    .with_hint("try again, or raise --timeout");
-                comparison.add_gap(member, self.name.subject(), why);
+                let why = Message::new(format!(
+                    "the row {} kept changing, and never matched",
+                    table.describe(key)
+                ))
+                .with_hint("try again, or raise --timeout");
+                comparison.add_gap(member, Subject::table(self.name), why);
             }
 
             self.report_rows(comparison, table, range, member, &outcome.mismatches);
@@ -588,19 +545,13 @@ impl<'a> Scan<'a> {
             return;
         };
 
-        if table.index.is_none() {
-            let what = "rows differ; without a usable key, they cannot be named".to_owned();
-            comparison.add_difference(member, self.name.subject(), kind, what, mismatches);
-            return;
-        }
-
         let missing = mismatches.iter().filter(|row| row.on_member.is_none()).count();
         let extra = mismatches.iter().filter(|row| row.on_source.is_none()).count();
         let changed = mismatches.len() - missing - extra;
         let what = format!("rows: {missing} missing, {extra} extra, {changed} changed");
 
         let examples = mismatches.iter().take(EXAMPLES);
-        let difference = comparison.add_difference(member, self.name.subject(), kind, what, mismatches);
+        let difference = comparison.add_difference(member, Subject::table(self.name), kind, what, mismatches);
         difference.range = Some(table.condition(range));
         difference.keys = examples.map(|row| table.describe(&row.key)).collect();
 
@@ -612,7 +563,7 @@ impl<'a> Scan<'a> {
         found.kind = found.kind.and(kind);
         if found.count >= MAX_RANGES {
             let what = format!("more rows may differ; the list ends after {MAX_RANGES} ranges");
-            comparison.add_difference(member, self.name.subject(), found.kind, what, &[]);
+            comparison.add_difference(member, Subject::table(self.name), found.kind, what, &[]);
         }
     }
 }

@@ -4,17 +4,20 @@
 //! is equal as soon as a member shows any value that the source has shown. It differs if neither side changes in
 //! [`CONFIRMATIONS`] rounds.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
+use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
+use super::pace::Pace;
 use super::report::{Difference, Gap, Report, Subject};
 use super::roles::Roles;
 use super::suspects::{CONFIRMATIONS, Mismatch, Outcome, Suspects};
-use crate::mysql::checksum::reader::{Key, MAX_STATEMENT_TIME, Query, Reader, is_transient};
+use crate::mysql::checksum::reader::{Key, MAX_STATEMENT_TIME, MAX_TABLE_TIME, Query, Reader, is_transient};
 use crate::mysql::connection::error::{MysqlError, code};
 use crate::operations::Reporter;
 use mysql_ha_core::model::gtid::GtidSet;
@@ -32,6 +35,9 @@ const RECENT_DIFFERENCES: usize = 100;
 
 /// The pause before a statement that collided with DDL is retried. It keeps the retries from loading the server.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
+
+/// How often a long round reports that it is still running.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The source or a member, with its connection.
 pub(super) struct Server {
@@ -88,6 +94,9 @@ pub(super) struct Comparison<'a> {
     pub reporter: &'a dyn Reporter,
     /// `--timeout`.
     pub timeout: Duration,
+    pub pace: Pace,
+    /// What is being compared, for the progress reports.
+    pub activity: String,
     /// The random key of this run's hashes.
     pub secret: RandomState,
 }
@@ -95,6 +104,17 @@ pub(super) struct Comparison<'a> {
 impl Comparison<'_> {
     pub(super) fn reader(&mut self, server: usize) -> &mut Reader {
         &mut self.servers[server].reader
+    }
+
+    /// Returns the text that separates the values in a row's hash.
+    pub(super) fn token(&self) -> String {
+        format!("{:016x}", self.secret.hash_one("token"))
+    }
+
+    /// Reports what is being compared from now on.
+    pub(super) fn begin(&mut self, activity: String) {
+        self.reporter.progress(&activity);
+        self.activity = activity;
     }
 
     /// Returns the members that still take part, in ascending order.
@@ -120,16 +140,34 @@ impl Comparison<'_> {
         members: &[usize],
         read: impl AsyncFn(usize, &mut Reader) -> Result<T, MysqlError>,
     ) -> Result<Round<T>, Failure> {
+        let position = self.source_position().await?;
+        self.round_at(&position, members, read).await
+    }
+
+    /// Returns the transactions that the source has executed or is committing.
+    pub(super) async fn source_position(&mut self) -> Result<GtidSet, Failure> {
         self.roles.check().map_err(Failure::Ended)?;
-        let position = self
-            .reader(SOURCE)
-            .position()
-            .await
-            .map_err(|error| Failure::Mysql(SOURCE, error))?;
+        let position = self.reader(SOURCE).position().await;
+        position.map_err(|error| Failure::Mysql(SOURCE, error))
+    }
+
+    /// Like [`Self::round`], but each server waits for `position`.
+    pub(super) async fn round_at<T>(
+        &mut self,
+        position: &GtidSet,
+        members: &[usize],
+        read: impl AsyncFn(usize, &mut Reader) -> Result<T, MysqlError>,
+    ) -> Result<Round<T>, Failure> {
+        let started = Instant::now();
+        let longest_read = Cell::new(Duration::ZERO);
 
         let catch_up_and_read = async |index: usize, server: &mut Server| {
-            catch_up(index, server, &position, self.timeout, self.reporter).await?;
-            match read(index, &mut server.reader).await {
+            catch_up(index, server, position, self.timeout, self.reporter).await?;
+
+            let caught_up = Instant::now();
+            let result = read(index, &mut server.reader).await;
+            longest_read.update(|longest| longest.max(caught_up.elapsed()));
+            match result {
                 Ok(result) => Ok((index, result)),
                 Err(error) => Err(Failure::Mysql(index, error)),
             }
@@ -141,7 +179,19 @@ impl Comparison<'_> {
             }
         }
 
-        let mut results: BTreeMap<usize, T> = join_all(reads).await.into_iter().collect::<Result<_, _>>()?;
+        let mut all_reads = pin!(join_all(reads));
+        let results = loop {
+            match timeout(PROGRESS_INTERVAL, &mut all_reads).await {
+                Ok(results) => break results,
+                Err(_) => {
+                    let seconds = started.elapsed().as_secs();
+                    self.reporter.progress(&format!("{} ({seconds} s)", self.activity));
+                }
+            }
+        };
+        self.pace.discount(started.elapsed().saturating_sub(longest_read.get()));
+
+        let mut results: BTreeMap<usize, T> = results.into_iter().collect::<Result<_, _>>()?;
         let on_source = results.remove(&SOURCE).expect("the source takes part in every round");
         Ok(Round {
             on_source,
@@ -175,19 +225,27 @@ impl Comparison<'_> {
                 break;
             }
 
+            self.reporter
+                .progress(&format!("{}, round {}", self.activity, rounds_done + 1));
+            self.pace.pause().await;
             let round = self.round(&undecided_members, read_digests).await?;
             suspects.observe_round(&round.on_source, &round.on_members);
         }
 
+        Ok(Converged {
+            source_keys: first_round.on_source.into_keys().collect(),
+            outcomes: self.outcomes(suspects).await?,
+        })
+    }
+
+    /// Returns the outcome on each member that has `suspects`, provided that the roles are unchanged.
+    pub(super) async fn outcomes(&mut self, suspects: Suspects) -> Result<BTreeMap<usize, Outcome>, Failure> {
         let outcomes = suspects.into_outcomes();
         if !outcomes.is_empty() {
             // A new primary is ahead of the old one, which would look like a difference.
             self.roles.confirm().await.map_err(Failure::Ended)?;
         }
-        Ok(Converged {
-            source_keys: first_round.on_source.into_keys().collect(),
-            outcomes,
-        })
+        Ok(outcomes)
     }
 
     /// Runs one `step` of the comparison of `subject` until it succeeds. Returns `None` if no member is left.
@@ -209,6 +267,7 @@ impl Comparison<'_> {
         let mut may_retry = || Instant::now() < *retry_deadline.get_or_insert(Instant::now() + timeout);
 
         while !members.is_empty() {
+            self.pace.pause().await;
             match step(self, members).await {
                 Ok(result) => return Ok(Some(result)),
                 Err(Failure::Ended(why)) => return Err(why),
@@ -313,6 +372,7 @@ impl Comparison<'_> {
             accept_as: None,
             range: None,
             keys: Vec::new(),
+            is_missing: false,
             fingerprint,
         });
         self.report.differences.last_mut().expect("one was just added")
@@ -371,13 +431,14 @@ async fn catch_up(
 
 /// Describes an error for the report. Drops the error's usual hints, because they are about the local server.
 pub(super) fn describe(error: &MysqlError) -> Message {
-    if error.code() != Some(code::QUERY_TIMEOUT) {
-        return Message::new(error.message().text());
-    }
-
-    let problem = format!(
-        "one statement took more than {} s, as it does on a large table without a usable key",
-        MAX_STATEMENT_TIME.as_secs()
-    );
+    let problem = match error.code() {
+        Some(code::QUERY_TIMEOUT) => format!(
+            "one statement took more than {} s, or {} s on a table without a usable key",
+            MAX_STATEMENT_TIME.as_secs(),
+            MAX_TABLE_TIME.as_secs()
+        ),
+        Some(code::INTERRUPTED) => "reading it was interrupted, as it is while a session waits for a table".to_owned(),
+        _ => return Message::new(error.message().text()),
+    };
     Message::new(problem).with_hint("see docs/guides/verify.md#limits")
 }

@@ -93,6 +93,13 @@ impl Suspects {
         }
     }
 
+    /// Confirms every suspect, because all servers were read at the same transaction.
+    pub(super) fn confirm_all(&mut self) {
+        for suspect in self.by_member.values_mut().flat_map(BTreeMap::values_mut) {
+            suspect.stable_rounds = CONFIRMATIONS;
+        }
+    }
+
     /// Sorts the suspects into confirmed and undecided ones. A member without suspects has no entry in the result.
     pub(super) fn into_outcomes(self) -> BTreeMap<usize, Outcome> {
         let mut outcomes = BTreeMap::<usize, Outcome>::new();

@@ -101,7 +101,7 @@ fn dashboard_follows_a_failover_and_marks_stale_data() {
         is_live(browser).await;
         shows_edges(browser, json!([["db1", "db2"], ["db1", "db3"]])).await;
         shows(browser, ".tile", "db2 or db3 would be promoted automatically").await;
-        shows(browser, ".tile", "not verified").await;
+        shows(browser, ".tile", "last verified: db1, db2, db3 at").await;
         shows(browser, ".tile", "estimated failover time: under 1 s").await;
         shows(browser, ".card", "sync set").await;
 

@@ -17,6 +17,7 @@ mod certificates;
 mod changes;
 mod channels;
 mod combined_faults;
+mod comparison;
 mod containers;
 mod containment;
 mod crashes;

@@ -423,7 +423,10 @@ fn is_unverified(status: &Value) -> bool {
 
 /// MySQL refuses the GTIDs of a dump from the same cluster, so its load leaves no trace in them.
 async fn load_without_gtids(sandbox: &support::Sandbox, digests: u32) -> TestBed {
-    let mut options = options().set("*", "degrade.allow_times", 0);
+    // The automatic comparison would end the suspicions that this looks at.
+    let mut options = options()
+        .set("*", "degrade.allow_times", 0)
+        .set("*", "verify.automatic", false);
     options
         .mysqld
         .push(format!("--performance-schema-digests-size={digests}"));

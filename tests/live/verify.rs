@@ -1,8 +1,9 @@
-//! `verify`, and what the cluster does with its findings. `tests/generated/verify` tries the kinds of data.
+//! `verify`, and what the cluster does with its findings. `tests/generated/verify` tries the kinds of data, and
+//! `comparison` has the automatic comparison.
 
 use mysql_async::prelude::Queryable;
 use serde_json::{Value, json};
-use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless};
+use support::test_bed::{LIMIT, TestBed, at_rest, data_is, epoch, lossless, renewed, says};
 use support::{
     Cluster, ClusterOptions, CommandOutput, Kind, Sandbox, ask, next_heartbeat, run, wait_for, wait_until_settled,
 };
@@ -21,7 +22,7 @@ const SHOP: [&str; 4] = [
 const DELETE: &str = "DELETE FROM shop.customers WHERE email BETWEEN 'private3000' AND 'private3019'";
 
 async fn start(sandbox: &Sandbox, options: ClusterOptions) -> TestBed {
-    let bed = TestBed::start(sandbox, options).await;
+    let bed = TestBed::start(sandbox, options.set("*", "verify.automatic", false)).await;
     bed.cluster.host("db1").execute(&SHOP).await;
     verify(&bed.cluster, "").await.expect_code(0);
     bed
@@ -52,7 +53,7 @@ pub(crate) async fn unlogged(cluster: &Cluster, name: &str, statement: &str) {
     host.resume(Kind::Agent);
 }
 
-async fn clone(cluster: &Cluster, host: &str, options: &[&str]) {
+pub(crate) async fn clone(cluster: &Cluster, host: &str, options: &[&str]) {
     let _unit = KeptRunning::start(cluster.host(host));
     cluster
         .subcommand_within(host, &[&["rejoin", "--clone"], options].concat(), LIMIT * 2)
@@ -139,7 +140,7 @@ fn a_replica_that_differs_is_passed_over_until_it_is_cloned() {
                 .await
                 .expect_code(5)
                 .stderr
-                .contains("last resort")
+                .contains("lacks rows that db1 has in shop.customers")
         );
         // A comparison of something else clears nothing.
         verify(cluster, "--schema app").await.expect_code(0);
@@ -186,7 +187,7 @@ fn the_hint_repairs_a_primary_that_differs_from_all_replicas() {
         // This time the primary has every row, so the replicas do not outvote it.
         unlogged(cluster, "db2", "INSERT INTO shop.customers (email) VALUES ('new')").await;
         verify(cluster, "--table shop.customers").await.expect_code(1);
-        shows(cluster, &["db1", "db3"], ["READ", "READ_WRITE", "READ"]).await;
+        data_is(cluster, &["missing_rows", "verified", "missing_rows"]).await;
         clone(cluster, "db1", &[]).await;
         shows(cluster, &["db3"], ["READ", "READ_WRITE", "NA"]).await;
         unlogged(cluster, "db3", "INSERT INTO shop.customers (email) VALUES ('new')").await;
@@ -220,7 +221,7 @@ fn the_hint_repairs_a_pair() {
                 .contains("maintenance on --allow-degraded")
         );
         let plan = cluster
-            .subcommand("db1", &["promote", "--dry-run"])
+            .subcommand("db1", &["promote", "--dry-run", "--allow-data-loss"])
             .await
             .expect_code(0)
             .stdout;
@@ -239,7 +240,7 @@ fn the_hint_repairs_a_pair() {
 
 #[test]
 #[ignore = "needs servers"]
-fn replicas_that_all_differ_keep_their_reads_and_can_be_promoted() {
+fn replicas_that_all_lack_rows_keep_their_reads_and_are_promoted_only_with_the_override() {
     run("verify_last_resort", async |sandbox| {
         let bed = start(&sandbox, lossless().standalone()).await;
         let cluster = &bed.cluster;
@@ -263,9 +264,23 @@ fn replicas_that_all_differ_keep_their_reads_and_can_be_promoted() {
         unlogged(cluster, "db2", DELETE).await;
         unlogged(cluster, "db3", "TRUNCATE TABLE shop.customers").await;
         verify(cluster, "").await.expect_code(1);
-        shows(cluster, &["db2", "db3"], ["READ_WRITE", "READ", "READ"]).await;
+        let status = data_is(cluster, &["verified", "missing_rows", "missing_rows"]).await;
+        assert_eq!(status["failover"]["reason"], "no_candidate");
+        renewed(cluster, 2).await;
+        at_rest(cluster, "db1").await;
+
+        cluster.subcommand("db1", &["handover"]).await.expect_code(5);
         cluster.host("db1").kill(Kind::Mysqld);
-        bed.failed_over_from("db1").await;
+        says(cluster, "db2", "not_trusted").await;
+        let refused = cluster.subcommand("db3", &["promote", "db2"]).await.expect_code(5);
+        assert!(refused.stderr.contains("promote db2 --allow-data-loss"), "{refused:?}");
+
+        let forced = cluster
+            .subcommand("db3", &["promote", "db2", "--allow-data-loss"])
+            .await
+            .expect_code(0);
+        assert!(forced.stderr.contains("db1's version of shop.customers"), "{forced:?}");
+        assert_eq!(bed.failed_over_from("db1").await, "db2");
         bed.end().await;
     });
 }

@@ -293,6 +293,8 @@ pub fn topology(epoch: u64) -> Record {
     Record::Topology(Box::new(Topology {
         link: None,
         verification: Default::default(),
+        comparison: None,
+        accepted_rows: Default::default(),
         unverified: None,
         format: Topology::FORMAT,
         cluster: "orders".into(),
@@ -408,6 +410,8 @@ pub fn record(name: &str, instance: &str) -> AgentRecord {
         standby_grace_s: None,
         standby_grace_end: None,
         lifecycle: None,
+        comparison: None,
+        saved_rows: Vec::new(),
         login_denied: false,
         rotation: None,
         fingerprints: Default::default(),

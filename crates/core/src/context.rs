@@ -18,6 +18,7 @@ use crate::model::time::Moment;
 use crate::model::timing::lease_length;
 use crate::model::view::{LocalLease, View};
 use crate::model::voting::VotingRules;
+use crate::verification::DataState;
 
 /// A view and the time at which the rules evaluate it.
 #[derive(Debug, Clone, Copy)]
@@ -471,6 +472,15 @@ impl<'a> Context<'a> {
     /// Returns the record of the agent `name`, or `None` if it is not registered or its record is unreadable.
     pub fn agent(&self, name: &str) -> Option<&'a AgentRecord> {
         self.view.snapshot.agents.get(name).map(|node| &node.record)
+    }
+
+    /// Returns what is known about the data of the member `name`.
+    pub fn data_state(&self, name: &str) -> DataState {
+        let snapshot = &self.view.snapshot;
+        match snapshot.topology.record() {
+            Some(topology) => DataState::of(snapshot, topology, name),
+            None => DataState::Uncompared,
+        }
     }
 
     /// Returns what an agent has published about its server.

@@ -1,6 +1,7 @@
 //! Tasks that carry out decisions: on MySQL, in ZooKeeper, on disk and through hooks and systemd.
 
 pub(crate) mod certificate;
+pub(crate) mod comparison;
 pub(crate) mod connections;
 pub(crate) mod events;
 pub(crate) mod executors;
@@ -10,4 +11,5 @@ pub mod hooks;
 pub mod persistence;
 pub(crate) mod rejoin;
 mod relay_log;
+mod saved_rows;
 pub(crate) mod unit;

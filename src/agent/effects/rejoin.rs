@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
+use super::saved_rows;
 use crate::agent::context::TaskContext;
 use crate::agent::shared::now;
 use crate::mysql::actions::clone;
@@ -55,6 +56,7 @@ pub(crate) async fn watch_rejoins(
         }
 
         poll_restore(&ctx).await;
+        poll_saved_rows(&ctx).await;
         poll_request(&ctx).await;
         if ctx.shared.server.inspect(|server| server.clone_record.is_some()) {
             poll_clone(&ctx, &mut conn).await;
@@ -78,6 +80,18 @@ async fn poll_restore(ctx: &TaskContext) {
             forget_reboot_while_relaxed(server, boot_id);
         }
     });
+}
+
+/// Tracks the files with saved rows, which are reported until an operator deletes them.
+async fn poll_saved_rows(ctx: &TaskContext) {
+    let state_dir = ctx.config.state_dir.clone();
+    let Ok(files) = with_timeout(DISK_TIMEOUT, move || Ok(saved_rows::list(&state_dir))).await else {
+        return;
+    };
+
+    if ctx.shared.server.inspect(|server| server.saved_rows != files) {
+        ctx.shared.server.update(|server| server.saved_rows = files);
+    }
 }
 
 /// Copies a changed rejoin request from its file into the server's state.
@@ -249,12 +263,28 @@ pub(crate) async fn prepare_clone(
     }
 
     let donor = ctx.target.at(address)?;
-    let erase_approval = clone_checks::check(plan, &ctx.target, &donor, &ctx.config.heartbeat.schema)
-        .await
-        .map_err(|error| ControlError::NotInForce(error.into()))?;
+    let check = async || {
+        let checked = clone_checks::check(plan, &ctx.target, &donor, &ctx.config.heartbeat.schema).await;
+        checked.map_err(|error| ControlError::NotInForce(error.into()))
+    };
+    let mut erase_approval = check().await?;
+
+    // With a state file, an earlier attempt has saved the rows, and the server has not replicated since.
+    let has_state_file = server.inspect(|server| server.clone_record.is_some());
+    if !has_state_file && !plan.allow_data_loss && !plan.unproven.is_empty() {
+        tokio::select! {
+            saved = saved_rows::save(ctx, plan) => {
+                saved.map_err(|why| ControlError::NotInForce(gate::unsaved_rows(&plan.name, why)))?;
+            }
+            () = called_off(ctx, operation) => {
+                let why = Message::new("the clone was called off while the rows were compared");
+                return Err(ControlError::NotInForce(why.with_hint("see 'mysql-ha-agent status', and try again")));
+            }
+        }
+        erase_approval = check().await?;
+    }
 
     // The checks take time. Until the state file exists, an election may come to rely on this server.
-    let has_state_file = server.inspect(|server| server.clone_record.is_some());
     if !has_state_file && !is_still_wanted(ctx, operation) {
         return Ok(false);
     }
@@ -263,6 +293,30 @@ pub(crate) async fn prepare_clone(
         .await
         .map_err(|error| ControlError::NotInForce(error.into()))?;
     Ok(true)
+}
+
+/// Completes when the controller needs the executor for something else, such as a vote, or has not asked for this clone
+/// for a while. A donor that lags for a moment should not end hours of comparing.
+async fn called_off(ctx: &TaskContext, operation: &str) {
+    const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+    const PATIENCE: Duration = Duration::from_secs(10);
+
+    let mut last_wanted = now();
+    while now().since(last_wanted) < PATIENCE {
+        if is_still_wanted(ctx, operation) {
+            last_wanted = now();
+        } else if is_executor_needed(ctx) {
+            return;
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Returns whether the controller's latest decision has an action on MySQL.
+fn is_executor_needed(ctx: &TaskContext) -> bool {
+    let latest = ctx.shared.decision.borrow();
+    let mut actions = latest.iter().flat_map(|decision| &decision.outcome.actions);
+    actions.any(|action| matches!(action, Action::Mysql(_)))
 }
 
 /// Returns whether the controller's latest decision asks for this clone, and the records still allow it.

@@ -10,5 +10,5 @@ mod log_index;
 pub(crate) mod no_ops;
 pub(crate) mod rehearsal;
 pub(crate) mod remote;
-pub(crate) mod unlogged;
+pub(crate) mod suspicions;
 pub(crate) mod watcher;

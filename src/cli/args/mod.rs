@@ -215,6 +215,10 @@ pub enum CliCommand {
     #[command(hide = true, subcommand)]
     Container(ContainerCommand),
 
+    /// Do the comparison of the data that is due; the primary's agent starts this
+    #[command(hide = true)]
+    VerifyDue,
+
     /// Generate man pages and shell completions for packaging
     #[command(hide = true)]
     Documents {

@@ -17,9 +17,9 @@ pub struct PromoteArgs {
     #[arg(long)]
     pub dry_run: bool,
 
-    /// Promote even if acknowledged writes may be lost
+    /// Promote even if acknowledged writes may be lost, or the target lacks rows
     ///
-    /// Make sure that the old primary is down or read-only, or two servers may be writable.
+    /// In a failover, make sure that the old primary is down or read-only, or two servers may be writable.
     #[arg(long)]
     pub allow_data_loss: bool,
 

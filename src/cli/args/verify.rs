@@ -30,9 +30,15 @@ pub struct VerifyArgs {
 
     /// Accept that this object differs, also in later runs; repeatable
     ///
-    /// NAME is USER@HOST, SCHEMA, SCHEMA.OBJECT or SCHEMA.TABLE.COLUMN. Rows that differ cannot be accepted.
+    /// NAME is USER@HOST, SCHEMA, SCHEMA.OBJECT or SCHEMA.TABLE.COLUMN. For rows, see --accept-rows.
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     pub accept: Vec<String>,
+
+    /// Stop comparing the rows of this table, also in later runs; repeatable
+    ///
+    /// A failover then loses the rows that only the primary has in it.
+    #[arg(long, value_name = "SCHEMA.TABLE", value_parser = qualified_table)]
+    pub accept_rows: Vec<String>,
 
     /// Report the differences that earlier runs have accepted
     #[arg(long)]
@@ -50,6 +56,7 @@ impl VerifyArgs {
             schema,
             table,
             accept,
+            accept_rows,
             reset_accepted,
             timeout,
         } = self.clone();
@@ -58,6 +65,7 @@ impl VerifyArgs {
             members: member,
             paths: [schema, table].concat(),
             accept,
+            accept_rows,
             reset_accepted,
             timeout,
         }

@@ -39,7 +39,7 @@ pub(crate) fn text(status: &Status, colours: bool) -> String {
     format!("{}\n", page.text.trim_end())
 }
 
-/// Adds the headline, the link to another site, the failover readiness, and when the data was last verified.
+/// Adds the headline, the link to another site, the failover readiness, and the state of the data.
 fn add_summary(page: &mut Page<'_>, status: &Status) {
     page.add(Level::Normal, &headline(status));
 
@@ -63,6 +63,14 @@ fn add_summary(page: &mut Page<'_>, status: &Status) {
     if status.epoch > 0 {
         let line = format!("data last verified: {}", display::verified(&status.members).join("; "));
         page.add(Level::Normal, &line);
+
+        let unverified = display::unverified(&status.members);
+        if !unverified.is_empty() {
+            page.add(Level::Normal, &format!("data state: {}", unverified.join(", ")));
+        }
+        for line in display::comparisons(&status.members) {
+            page.add(Level::Normal, &line);
+        }
     }
 }
 
@@ -309,6 +317,7 @@ mod tests {
         ~  failover NOT READY (no_quorum): too few
         cluster c   epoch 2   primary db2   since 2026-11-30T10:00:10.000Z (switchover)
         data last verified: db1, db2 never
+        data state: db1 uncompared, db2 uncompared
 
         server  address        role                state       sync    lag  unapplied  seen    version
         db1     10.0.0.1:3306  replica             NA          NO ACK  -    3          22.0 s  9.7.0
@@ -329,7 +338,7 @@ mod tests {
         );
         // db2 is not in its desired role yet.
         assert!(
-            coloured[6].starts_with("\x1b[31mdb1") && coloured[7].starts_with("\x1b[33mdb2"),
+            coloured[7].starts_with("\x1b[31mdb1") && coloured[8].starts_with("\x1b[33mdb2"),
             "{coloured:?}"
         );
         let stripped = coloured
@@ -407,6 +416,7 @@ mod tests {
         failover ready: db1 would be promoted automatically
         estimated failover time: under 1 s, plus failure detection
         data last verified: db1, db2 never
+        data state: db1 uncompared, db2 uncompared
 
         server  address        role     state       sync  lag  unapplied  seen   version
         db1     10.0.0.1:3306  replica  READ        -     -    3          1.0 s  9.7.0
@@ -466,6 +476,7 @@ mod tests {
            mysql-orders-01.eu-central-1.prod.example.com
         cluster c   epoch 2   primary db2   since 2026-11-30T10:00:10.000Z (switchover)
         data last verified: db2, mysql-orders-01.eu-central-1.prod.example.com never
+        data state: db2 uncompared, mysql-orders-01.eu-central-1.prod.example.com uncompared
 
         server (address)
            role     state       sync  lag  unapplied  seen   version

@@ -116,10 +116,7 @@ pub(crate) async fn start(
     // INSTALL PLUGIN would not survive the clone's restart. Without the plugin's status table the outcome would be
     // unknown, and the next attempt would destroy the cloned data.
     if row.number("loaded") != Some(1) {
-        return Err(ControlError::NotInForce(
-            Message::new("clone not started: the clone plugin is not loaded on this server")
-                .with_hint("include packaging/mysql-ha.cnf in my.cnf and restart mysqld"),
-        ));
+        return Err(ControlError::NotInForce(missing_plugin().context("clone not started")));
     }
 
     let mut donor = control.connect_to(address, server_uuid).await?;
@@ -145,6 +142,12 @@ pub(crate) async fn start(
 const LOADED: &str = "SELECT COUNT(*) AS loaded FROM information_schema.PLUGINS \
      WHERE PLUGIN_NAME = 'clone' AND PLUGIN_STATUS = 'ACTIVE'";
 const INSTALL: &str = "INSTALL PLUGIN clone SONAME 'mysql_clone.so'";
+
+/// Describes a recipient without the plugin.
+pub(crate) fn missing_plugin() -> Message {
+    Message::new("the clone plugin is not loaded on this server")
+        .with_hint("add plugin-load-add=mysql_clone.so to my.cnf, as packaging/mysql-ha.cnf does, and restart mysqld")
+}
 
 /// Returns whether a server has the plugin, without which it cannot receive a clone.
 pub(crate) async fn has_plugin(server: &Target) -> Result<bool, MysqlError> {

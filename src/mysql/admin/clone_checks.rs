@@ -13,7 +13,7 @@ use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::rejoin::{ClonePlan, Loss, Recipient, TableName};
 use mysql_ha_core::recovery::gate::{self, Cleared, Inspection, Obstacle, Refusal};
 use mysql_ha_core::recovery::layout;
-use mysql_ha_core::verification::MAX_OBJECTS;
+use mysql_ha_core::verification::{IN_MEMORY, MAX_OBJECTS};
 
 const OUTSIDE_INNODB: &str = "ENGINE <> 'InnoDB'";
 
@@ -95,9 +95,14 @@ pub(crate) async fn omitted(clone: &mut Connection, primary: Option<Target>) -> 
     if let Some(primary) = primary
         && let Ok(filled) = with_rows(&mut LazyConnection::new(primary), &tables).await
     {
-        return Ok(filled.iter().map(ToString::to_string).collect());
+        tables.retain(|table| filled.contains(&table.name));
     }
-    Ok(tables.iter().map(|table| table.name.to_string()).collect())
+
+    let record_name = |table: &StoredTable| match table.storage {
+        Storage::Memory => format!("{}{IN_MEMORY}", table.name),
+        _ => table.name.to_string(),
+    };
+    Ok(tables.iter().map(record_name).collect())
 }
 
 /// Returns those of `tables` that may have rows on a server. Stops once it has more than can be reported.

@@ -61,19 +61,21 @@ impl Object {
 pub(crate) fn schemas() -> Query {
     let sql = "SELECT 'schema', SCHEMA_NAME, SCHEMA_NAME, REPLACE(DEFAULT_COLLATION_NAME, 'utf8mb3', 'utf8'), \
          DEFAULT_ENCRYPTION FROM information_schema.SCHEMATA";
-    Query {
-        statements: vec![sql.to_owned()],
-        key_columns: KEY_COLUMNS,
-    }
+    Query::new(vec![sql.to_owned()], KEY_COLUMNS)
 }
+
+const TABLES: &str =
+    "SELECT 'table', TABLE_NAME, TABLE_SCHEMA FROM information_schema.TABLES WHERE TABLE_TYPE = 'BASE TABLE'";
 
 /// Returns the query that lists the tables of all schemas. The subject of each is its schema.
 pub(crate) fn tables() -> Query {
-    let sql = "SELECT 'table', TABLE_NAME, TABLE_SCHEMA FROM information_schema.TABLES WHERE TABLE_TYPE = 'BASE TABLE'";
-    Query {
-        statements: vec![sql.to_owned()],
-        key_columns: KEY_COLUMNS,
-    }
+    Query::new(vec![TABLES.to_owned()], KEY_COLUMNS)
+}
+
+/// Like [`tables`], for the `count` tables that were created last.
+pub(crate) fn newest_tables(count: usize) -> Query {
+    let sql = format!("{TABLES} AND TABLE_SCHEMA NOT IN ('mysql', 'performance_schema') ORDER BY CREATE_TIME DESC");
+    Query::new(vec![format!("{sql} LIMIT {count}")], KEY_COLUMNS)
 }
 
 /// Returns the query for the definitions of everything in `schema`.
@@ -90,10 +92,7 @@ pub(crate) fn objects(schema: &str) -> Query {
         .iter()
         .map(|sql| sql.replace("@.", "information_schema.").replace('?', &schema))
         .collect();
-    Query {
-        statements,
-        key_columns: KEY_COLUMNS,
-    }
+    Query::new(statements, KEY_COLUMNS)
 }
 
 /// Returns the statements that read the definitions of tables. In them, `@` stands for `information_schema`, and `?`
@@ -201,10 +200,8 @@ pub(crate) fn accounts(ignored: &BTreeSet<String>, known: &BTreeSet<String>) -> 
         },
     ];
 
-    Query {
-        statements: selects.iter().map(|select| select.to_sql(ignored)).collect(),
-        key_columns: KEY_COLUMNS,
-    }
+    let statements = selects.iter().map(|select| select.to_sql(ignored)).collect();
+    Query::new(statements, KEY_COLUMNS)
 }
 
 /// A `SELECT` from one of the grant tables.

@@ -1,12 +1,15 @@
 //! A session that reads digests.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
+use tokio::time::sleep;
+
 use crate::mysql::admin::grants;
-use crate::mysql::admin::tables::{self, Contents};
-use crate::mysql::connection::error::MysqlError;
+use crate::mysql::admin::tables::{self, Contents, Storage};
+use crate::mysql::connection::error::{MysqlError, code};
 use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal};
 use crate::mysql::sessions::unlogged;
@@ -18,6 +21,12 @@ pub(crate) const PRIVILEGES: [&str; 4] = ["SELECT", "SHOW VIEW", "TRIGGER", "EVE
 
 /// How long a statement may hold its snapshot and its metadata lock.
 pub(crate) const MAX_STATEMENT_TIME: Duration = Duration::from_secs(10);
+
+/// The same for a statement that reads a whole table, and ends early if it is in another session's way.
+pub(crate) const MAX_TABLE_TIME: Duration = Duration::from_secs(600);
+
+/// How often to look for a session that such a statement may keep waiting.
+const WAITER_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long to wait for a response. A working server ends the statement itself long before that.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -32,9 +41,24 @@ pub(crate) type Key = Vec<Vec<u8>>;
 pub(crate) type Digests = BTreeMap<Key, u64>;
 
 /// Statements whose rows begin with `key_columns` that name what the other columns describe.
+#[derive(Default)]
 pub(crate) struct Query {
     pub(super) statements: Vec<String>,
     pub(super) key_columns: usize,
+    /// The only other column is a number of rows, which takes the place of the digest.
+    pub(super) counts_rows: bool,
+    /// It may take up to [`MAX_TABLE_TIME`].
+    pub(super) reads_whole_table: bool,
+}
+
+impl Query {
+    pub(super) fn new(statements: Vec<String>, key_columns: usize) -> Self {
+        Self {
+            statements,
+            key_columns,
+            ..Self::default()
+        }
+    }
 }
 
 /// The rows in a range of a table's key.
@@ -44,17 +68,31 @@ pub(crate) struct Summary {
     pub digest: Option<String>,
 }
 
+impl Summary {
+    /// Returns whether both are known to stand for the same rows.
+    pub(crate) fn matches(&self, other: &Self) -> bool {
+        self.digest.is_some() && self.digest == other.digest
+    }
+}
+
 /// A connection with the session settings that hashing needs.
-pub(crate) struct Reader(pub(super) Connection);
+pub(crate) struct Reader {
+    pub(super) connection: Connection,
+    /// Interrupts a long statement of `connection`.
+    watcher: LazyConnection,
+    /// How many rows the last [`Query`] has returned.
+    pub rows_returned: u64,
+}
 
 impl Reader {
-    /// Connects. The inner error lists the [`PRIVILEGES`] that the account lacks.
-    pub(crate) async fn open(target: &Target) -> Result<Result<Self, Vec<&'static str>>, MysqlError> {
+    /// Connects. The inner error lists the `privileges` that the account lacks.
+    pub(crate) async fn open(
+        target: &Target,
+        privileges: &[&'static str],
+    ) -> Result<Result<Self, Vec<&'static str>>, MysqlError> {
         let grants = grants::of_session(&mut LazyConnection::new(target.clone()), STATEMENT_TIMEOUT).await?;
-        let missing: Vec<_> = PRIVILEGES
-            .into_iter()
-            .filter(|privilege| !grants.has(privilege))
-            .collect();
+        let mut missing = privileges.to_vec();
+        missing.retain(|privilege| !grants.has(privilege));
         if !missing.is_empty() {
             return Ok(Err(missing));
         }
@@ -68,66 +106,115 @@ impl Reader {
         );
         connection.run(&settings, STATEMENT_TIMEOUT).await?;
 
-        Ok(Ok(Self(connection)))
+        Ok(Ok(Self {
+            connection,
+            watcher: LazyConnection::new(target.clone()),
+            rows_returned: 0,
+        }))
     }
 
     pub(crate) async fn server_uuid(&mut self) -> Result<String, MysqlError> {
-        Ok(self.0.state(RESPONSE_TIMEOUT).await?.uuid)
+        Ok(self.connection.state(RESPONSE_TIMEOUT).await?.uuid)
     }
 
     /// Returns the names of the privileges that this version has.
     pub(crate) async fn known_privileges(&mut self) -> Result<BTreeSet<String>, MysqlError> {
-        let names = self.0.first_column("SHOW PRIVILEGES", RESPONSE_TIMEOUT).await?;
+        let names = self
+            .connection
+            .first_column("SHOW PRIVILEGES", RESPONSE_TIMEOUT)
+            .await?;
         Ok(names.into_iter().collect())
     }
 
     /// Returns every transaction that is visible here or on a replica. One that is committing may already be either.
     pub(crate) async fn position(&mut self) -> Result<GtidSet, MysqlError> {
-        let gtids = self.0.gtids(RESPONSE_TIMEOUT).await?;
+        let gtids = self.connection.gtids(RESPONSE_TIMEOUT).await?;
         Ok(gtids.executed.union(&gtids.committing))
     }
 
     /// Waits up to a second for `position`. Returns how many of its transactions are still to be executed.
     pub(crate) async fn catch_up(&mut self, position: &GtidSet) -> Result<u64, MysqlError> {
         let sql = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{position}', 1) AS late");
-        let timed_out = self.0.row(&sql, RESPONSE_TIMEOUT).await?.is_on("late");
+        let timed_out = self.connection.row(&sql, RESPONSE_TIMEOUT).await?.is_on("late");
         if !timed_out {
             return Ok(0);
         }
 
-        let executed = self.0.gtids(RESPONSE_TIMEOUT).await?.executed;
+        let executed = self.connection.gtids(RESPONSE_TIMEOUT).await?.executed;
         Ok(position.subtract(&executed).count())
     }
 
     /// Runs the query's statements, and returns one digest for each key in their results.
     pub(crate) async fn digests(&mut self, query: &Query) -> Result<Digests, MysqlError> {
         let mut digests = Digests::new();
+        self.rows_returned = 0;
         for sql in &query.statements {
-            let add = |row: Row| add_to_digests(&mut digests, &row, query.key_columns);
-            self.0.map_rows(sql.as_bytes(), RESPONSE_TIMEOUT, add).await?;
+            let add = |row: Row| add_to_digests(&mut digests, &row, query);
+            let rows = self.map_rows(sql, query.reads_whole_table, add).await?;
+            self.rows_returned += rows.len() as u64;
         }
         Ok(digests)
     }
 
+    /// Runs a statement, and holds one row at a time. One that `reads_whole_table` is interrupted if a session waits.
+    pub(super) async fn map_rows<T: Send>(
+        &mut self,
+        sql: &str,
+        reads_whole_table: bool,
+        map: impl FnMut(Row) -> T + Send,
+    ) -> Result<Vec<T>, MysqlError> {
+        if !reads_whole_table {
+            return self.connection.map_rows(sql.as_bytes(), RESPONSE_TIMEOUT, map).await;
+        }
+
+        let id = self.connection.id();
+        tokio::select! {
+            result = self.connection.map_rows(sql.as_bytes(), MAX_TABLE_TIME + RESPONSE_TIMEOUT, map) => result,
+            never = interrupt_for_waiters(&mut self.watcher, id) => match never {},
+        }
+    }
+
+    /// Makes the following statements see `table`, a quoted name, as it is now. Its metadata lock is held until
+    /// [`Self::end_snapshot`].
+    pub(super) async fn begin_snapshot(&mut self, table: &str) -> Result<(), MysqlError> {
+        let first_read = format!("SELECT 1 FROM {table} LIMIT 1");
+        for statement in [
+            "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ",
+            "START TRANSACTION READ ONLY",
+            &first_read,
+        ] {
+            self.connection.run(statement, RESPONSE_TIMEOUT).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn end_snapshot(&mut self) -> Result<(), MysqlError> {
+        self.connection.run("ROLLBACK", RESPONSE_TIMEOUT).await
+    }
+
     /// Runs a statement from [`super::table::Table::summary`].
     pub(crate) async fn summary(&mut self, sql: &str) -> Result<Summary, MysqlError> {
-        let row = self.0.row(sql, RESPONSE_TIMEOUT).await?;
+        let row = self.connection.row(sql, RESPONSE_TIMEOUT).await?;
+        Ok(self.summary_in(&row))
+    }
 
+    /// Parses a row that the last statement has returned for [`super::column::summary`].
+    pub(super) fn summary_in(&self, row: &Row) -> Summary {
         // `GROUP_CONCAT` cuts its result with only a warning.
-        let digest = if self.0.has_warnings() {
+        let digest = if self.connection.has_warnings() {
             None
         } else {
             Some(row.text_or_empty("digest"))
         };
-        Ok(Summary {
+        Summary {
             count: row.number("count").unwrap_or_default(),
             digest,
-        })
+        }
     }
 
     /// Returns the ids of the clients' sessions that have `sql_log_bin` off.
     pub(crate) async fn unlogged_sessions(&mut self) -> Result<Vec<u64>, MysqlError> {
-        unlogged::session_ids(&mut self.0, RESPONSE_TIMEOUT).await
+        unlogged::session_ids(&mut self.connection, RESPONSE_TIMEOUT).await
     }
 
     /// Returns whether a table, or else any table of the schema, may have rows.
@@ -136,49 +223,78 @@ impl Reader {
         let name = table.map_or("TABLE_NAME".to_owned(), literal);
         let condition = format!("TABLE_SCHEMA = {} AND TABLE_NAME = {name}", literal(schema));
 
-        for table in tables::list(&mut self.0, &condition).await? {
-            if table.contents(&mut self.0).await? == Contents::MayHaveRows {
+        for table in tables::list(&mut self.connection, &condition).await? {
+            if table.contents(&mut self.connection).await? == Contents::MayHaveRows {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
+    /// Returns whether this is a MEMORY table.
+    pub(crate) async fn is_in_memory(&mut self, name: &TableName) -> Result<bool, MysqlError> {
+        let table = tables::find(&mut self.connection, name).await?;
+        Ok(table.is_some_and(|table| table.storage == Storage::Memory))
+    }
+
     /// Returns whether opening this table would cause a GTID ([`tables::StoredTable::is_unopened`]).
-    pub(crate) async fn is_unopened(&mut self, schema: &str, table: &str) -> Result<bool, MysqlError> {
-        let name = TableName {
-            schema: schema.to_owned(),
-            table: table.to_owned(),
-        };
-        match tables::find(&mut self.0, &name).await? {
-            Some(table) => table.is_unopened(&mut self.0).await,
+    pub(crate) async fn is_unopened(&mut self, name: &TableName) -> Result<bool, MysqlError> {
+        match tables::find(&mut self.connection, name).await? {
+            Some(table) => table.is_unopened(&mut self.connection).await,
             None => Ok(false),
         }
     }
 
     pub(super) async fn rows(&mut self, sql: &str) -> Result<Vec<Row>, MysqlError> {
-        self.0.rows(sql, RESPONSE_TIMEOUT).await
+        self.connection.rows(sql, RESPONSE_TIMEOUT).await
+    }
+}
+
+/// Interrupts the statement of the session `id` whenever another session waits for a table. New statements on that
+/// table would queue behind a waiting DDL or backup.
+async fn interrupt_for_waiters(watcher: &mut LazyConnection, id: u32) -> Infallible {
+    let waiters = format!(
+        "SELECT 1 FROM performance_schema.threads WHERE PROCESSLIST_STATE LIKE 'Waiting for table %' \
+         AND NOT PROCESSLIST_ID <=> {id} LIMIT 1"
+    );
+
+    loop {
+        sleep(WAITER_INTERVAL).await;
+        if watcher
+            .rows(&waiters, STATEMENT_TIMEOUT)
+            .await
+            .is_ok_and(|rows| !rows.is_empty())
+        {
+            // The next turn tries again.
+            let _ = watcher.run(&format!("KILL QUERY {id}"), STATEMENT_TIMEOUT).await;
+        }
     }
 }
 
 /// Adds a row's hash to the digest of its key. The digest is a sum, so the order of the rows does not matter.
-fn add_to_digests(digests: &mut Digests, row: &Row, key_columns: usize) {
+fn add_to_digests(digests: &mut Digests, row: &Row, query: &Query) {
     let mut key = Key::new();
     let mut hasher = DefaultHasher::new();
     for (position, (name, value)) in row.columns().enumerate() {
-        if position < key_columns {
+        if position < query.key_columns {
             key.push(value.unwrap_or_default().to_vec());
         } else if !IGNORED_COLUMNS.contains(&name.as_ref()) {
             value.hash(&mut hasher);
         }
     }
 
+    let value = if query.counts_rows {
+        row.number("count").unwrap_or_default()
+    } else {
+        hasher.finish()
+    };
     let digest = digests.entry(key).or_default();
-    *digest = digest.wrapping_add(hasher.finish());
+    *digest = digest.wrapping_add(value);
 }
 
 /// Returns whether a statement may have failed only because of concurrent DDL or a lock.
 pub(crate) fn is_transient(error: &MysqlError) -> bool {
     // Unknown column, unknown index, changed definition, changed partitions.
-    error.is_lock_wait() || error.is_missing_table() || matches!(error.code(), Some(1054 | 1176 | 1412 | 1735))
+    let has_met_ddl = error.is_missing_table() || matches!(error.code(), Some(1054 | 1176 | 1412 | 1735));
+    has_met_ddl || error.is_lock_wait() || error.code() == Some(code::INTERRUPTED)
 }

@@ -4,136 +4,23 @@
 //! NULL, so no data can imitate either. The hash is SHA-256: CRC32 has collisions in ordinary data, and 9.6 has removed
 //! `MD5()`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::iter::zip;
 
-use super::reader::{Key, Query, Reader};
+use super::column::{self, Column};
+use super::reader::{Key, MAX_TABLE_TIME, Query, Reader};
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Row, identifier, literal};
+use mysql_ha_core::model::rejoin::TableName;
+
+/// Into how many buckets the rows of a table without a usable key are grouped.
+const BUCKETS: u32 = 16_384;
 
 /// The keys above `after` up to and including `to`, in the index's order. `None` means no bound.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Range {
     pub after: Option<Key>,
     pub to: Option<Key>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Column {
-    /// The quoted name.
-    name: String,
-    /// `DATA_TYPE`.
-    kind: String,
-    charset: Option<String>,
-    collation: Option<String>,
-    is_nullable: bool,
-}
-
-impl Column {
-    /// Returns an expression that compares with a literal exactly as the column sorts.
-    fn exact(&self) -> String {
-        if self.is_float() {
-            return format!("CAST({} AS DOUBLE)", self.name);
-        }
-
-        match self.kind.as_str() {
-            "enum" | "set" | "bit" => format!("CAST({} AS UNSIGNED)", self.name),
-            _ => self.name.clone(),
-        }
-    }
-
-    /// Returns whether [`Self::exact`] is a cast, and not the plain column.
-    fn needs_cast(&self) -> bool {
-        self.exact() != self.name
-    }
-
-    /// Returns an expression for bytes that determine the value.
-    fn bytes(&self) -> String {
-        // MySQL rounds the text of a floating-point number. A `POINT` contains its exact bytes.
-        let value = if self.is_float() {
-            format!("POINT(0, {})", self.name)
-        } else {
-            self.exact()
-        };
-        format!("CAST({value} AS BINARY)")
-    }
-
-    fn is_float(&self) -> bool {
-        ["float", "double"].contains(&self.kind.as_str())
-    }
-
-    /// Returns whether [`Self::exact`] is numeric. That includes ENUM, SET and BIT columns.
-    fn is_number(&self) -> bool {
-        const EXACT_NUMBERS: [&str; 7] = ["tinyint", "smallint", "mediumint", "int", "bigint", "decimal", "year"];
-        self.needs_cast() || EXACT_NUMBERS.contains(&self.kind.as_str())
-    }
-
-    fn is_time(&self) -> bool {
-        ["date", "time", "datetime", "timestamp"].contains(&self.kind.as_str())
-    }
-
-    /// Returns the expression that enters the row's hash. A value that may be large is hashed on its own.
-    fn hashed(&self, token: &str) -> String {
-        let is_string = ["char", "varchar", "binary", "varbinary"].contains(&self.kind.as_str());
-        let is_enum_or_set = self.charset.is_some() && self.is_number();
-
-        let value = if is_enum_or_set {
-            // Hash the label too, because the definition shows every label beyond `utf8mb3` as `?`.
-            format!("CONCAT({}, ':', {})", self.bytes(), self.name)
-        } else if self.needs_cast() {
-            self.bytes()
-        } else if self.is_number() || self.is_time() || is_string {
-            self.name.clone()
-        } else {
-            format!("SHA2({}, 256)", self.name)
-        };
-
-        if self.is_nullable {
-            format!("IFNULL({value}, CAST('N{token}' AS BINARY))")
-        } else {
-            value
-        }
-    }
-
-    /// Returns the SQL literal for a result of [`Self::bytes`].
-    fn literal(&self, value: &[u8]) -> String {
-        // The number is the last coordinate of a point.
-        if self.is_float()
-            && let Some(coordinate) = value.last_chunk()
-        {
-            return format!("{:e}", f64::from_le_bytes(*coordinate));
-        }
-
-        if let Ok(text) = str::from_utf8(value)
-            && !text.contains(char::is_control)
-        {
-            if self.is_number() {
-                return text.to_owned();
-            }
-            if self.can_quote(text) {
-                return literal(text);
-            }
-        }
-
-        let hex: String = value.iter().map(|byte| format!("{byte:02x}")).collect();
-        match &self.charset {
-            Some(charset) => format!("_{charset} x'{hex}'"),
-            None => format!("x'{hex}'"),
-        }
-    }
-
-    /// Returns whether a quoted `text` means the same to this column as its bytes do.
-    fn can_quote(&self, text: &str) -> bool {
-        if self.is_time() {
-            return true;
-        }
-
-        match self.charset.as_deref() {
-            Some("ascii" | "latin1") => text.is_ascii(),
-            Some(charset) => charset.starts_with("utf8"),
-            None => false,
-        }
-    }
 }
 
 /// A unique index without NULLs, which orders the rows.
@@ -214,35 +101,47 @@ enum Direction {
 /// A table as the source has it.
 pub(crate) struct Table {
     /// The quoted name, with its schema.
-    name: String,
+    pub(super) name: String,
     /// The columns that are compared.
-    columns: Vec<Column>,
+    pub(super) columns: Vec<Column>,
     token: String,
+    /// Whether it is in InnoDB, the only engine that can keep showing an earlier state.
+    pub has_snapshots: bool,
     /// `None` if no index can divide the table into ranges.
     pub index: Option<Index>,
 }
 
 impl Table {
     /// Reads the columns and chooses an index. `None` if there is no such table. `token` is alphanumeric.
-    pub(crate) async fn read(
-        reader: &mut Reader,
-        schema: &str,
-        name: &str,
-        token: &str,
-    ) -> Result<Option<Self>, MysqlError> {
-        let table_filter = format!("TABLE_SCHEMA = {} AND TABLE_NAME = {}", literal(schema), literal(name));
-        let columns = read_columns(reader, &table_filter).await?;
-        let index = choose_index(reader, &table_filter, &columns).await?;
-        if columns.is_empty() {
-            return Ok(None);
-        }
+    pub(crate) async fn read(reader: &mut Reader, name: &TableName, token: &str) -> Result<Option<Self>, MysqlError> {
+        let table_filter = format!(
+            "TABLE_SCHEMA = {} AND TABLE_NAME = {}",
+            literal(&name.schema),
+            literal(&name.table)
+        );
+        let sql = format!(
+            "SELECT {}, (SELECT ENGINE = 'InnoDB' FROM information_schema.TABLES WHERE {table_filter}) AS is_innodb \
+             FROM information_schema.COLUMNS WHERE {table_filter} AND {} ORDER BY ORDINAL_POSITION",
+            Column::FIELDS,
+            Column::IS_COMPARED
+        );
 
-        Ok(Some(Self {
-            name: format!("{}.{}", identifier(schema), identifier(name)),
+        let rows = reader.rows(&sql).await?;
+        let columns: Vec<Column> = rows.iter().map(Column::of).collect();
+        let index = choose_index(reader, &table_filter, &columns).await?;
+
+        Ok(rows.first().map(|first| Self {
+            name: name.quoted(),
             columns,
             token: token.to_owned(),
+            has_snapshots: first.is_on("is_innodb"),
             index,
         }))
+    }
+
+    /// Makes the following statements of `reader` see this table as it is now, until [`Reader::end_snapshot`].
+    pub(crate) async fn begin_snapshot(&self, reader: &mut Reader) -> Result<(), MysqlError> {
+        reader.begin_snapshot(&self.name).await
     }
 
     /// Returns the quoted names of the columns that `other` lacks.
@@ -260,6 +159,8 @@ impl Table {
         let unshared = self.columns_beyond(other);
         self.columns.retain(|column| !unshared.contains(&column.name));
 
+        self.has_snapshots &= other.has_snapshots;
+
         // The member may have NULL where the source cannot.
         for column in &mut self.columns {
             column.is_nullable = true;
@@ -272,17 +173,17 @@ impl Table {
         }
     }
 
-    /// Returns the values of a row, as arguments of `CONCAT`.
-    fn row(&self) -> String {
-        let token = &self.token;
-        let values: String = self
-            .columns
-            .iter()
-            .map(|column| format!(", {}, _binary'{token}'", column.hashed(token)))
-            .collect();
+    /// Returns the expression for the first `digits` hexadecimal digits of a row's hash, as bytes.
+    pub(super) fn row_hash(&self, digits: u8) -> String {
+        // `CONCAT` is NULL beyond `max_allowed_packet`. Such a row must never count as equal.
+        let row = column::concatenated(&self.columns, &self.token);
+        format!("UNHEX(LEFT(SHA2(IFNULL(CONCAT({row}), UUID()), 256), {digits}))")
+    }
 
-        // Unlike a literal, a cast outranks the columns' character sets, so that MySQL converts nothing.
-        format!("CAST('' AS BINARY){values}")
+    /// Returns the expression for a row's bucket. It is much cheaper than the hash.
+    fn bucket(&self) -> String {
+        let row = column::concatenated(&self.columns, &self.token);
+        format!("IFNULL(CRC32(CONCAT({row})) % {BUCKETS}, 0)")
     }
 
     /// Returns the columns of the index, or none if there is no index.
@@ -345,13 +246,29 @@ impl Table {
         bounds.join(" AND ")
     }
 
-    /// Returns the `FROM` and `WHERE` clauses for the rows in `range`.
-    fn rows_in(&self, range: &Range) -> String {
-        let hint = match &self.index {
-            Some(index) => format!("FORCE INDEX ({})", index.name),
-            None => String::new(),
-        };
-        format!("FROM {} {hint} WHERE {}", self.name, self.condition(range))
+    /// Returns the condition for the rows in these `buckets`, which are keys from [`Self::buckets`].
+    pub(crate) fn in_buckets(&self, buckets: &BTreeSet<Key>) -> String {
+        let numbers: Vec<_> = buckets
+            .iter()
+            .flatten()
+            .map(|number| String::from_utf8_lossy(number))
+            .collect();
+        format!("{} IN ({})", self.bucket(), numbers.join(", "))
+    }
+
+    /// Returns the statement that selects `list` from the rows that meet `condition`.
+    pub(super) fn select(&self, list: &str, condition: &str) -> String {
+        let name = &self.name;
+        match &self.index {
+            Some(index) => format!(
+                "SELECT {list} FROM {name} FORCE INDEX ({}) WHERE {condition}",
+                index.name
+            ),
+            None => {
+                let limit = MAX_TABLE_TIME.as_millis();
+                format!("SELECT /*+ MAX_EXECUTION_TIME({limit}) */ {list} FROM {name} WHERE {condition}")
+            }
+        }
     }
 
     /// Returns the select list that yields a row's [`Key`].
@@ -384,16 +301,10 @@ impl Table {
         offset: u64,
     ) -> Result<Option<Key>, MysqlError> {
         let order = self.order_by(direction);
-        let sql = format!(
-            "SELECT {} {} ORDER BY {order} LIMIT {offset}, 1",
-            self.key_columns(),
-            self.rows_in(range)
-        );
+        let keys = self.select(&self.key_columns(), &self.condition(range));
+        let sql = format!("{keys} ORDER BY {order} LIMIT {offset}, 1");
 
-        let query = Query {
-            statements: vec![sql],
-            key_columns: self.parts().len(),
-        };
+        let query = Query::new(vec![sql], self.parts().len());
         Ok(reader.digests(&query).await?.into_keys().next())
     }
 
@@ -407,55 +318,36 @@ impl Table {
         terms.join(", ")
     }
 
-    /// Returns the statement for [`Reader::summary`]. One hash of many rows is faster than a hash of each. The rows
-    /// normally come in the index's order. If they do not, the digests differ, and the caller compares more closely.
+    /// Returns the statement for [`Reader::summary`].
     pub(crate) fn summary(&self, range: &Range) -> String {
-        let digest = format!("SHA2(GROUP_CONCAT({} SEPARATOR ''), 256)", self.row());
-        format!("SELECT COUNT(*) AS count, {digest} AS digest {}", self.rows_in(range))
+        self.select(&column::summary(&self.columns, &self.token), &self.condition(range))
     }
 
-    /// Returns the query for a digest of each row in `range`. Without an index, the rows are grouped by their hash
-    /// instead, so finely that most groups stay unchanged while the table is written to.
+    /// Returns the query for a digest of each row in `range`, by its key.
     pub(crate) fn rows(&self, range: &Range) -> Query {
-        // `CONCAT` is NULL beyond `max_allowed_packet`. Such a row must never count as equal.
-        let hash = format!("SHA2(IFNULL(CONCAT({}), UUID()), 256)", self.row());
-        let sql = match self.index {
-            Some(_) => format!(
-                "SELECT {}, LEFT({hash}, 16) {}",
-                self.key_columns(),
-                self.rows_in(range)
-            ),
-            None => format!(
-                "SELECT CONV(LEFT({hash}, 4), 16, 10) >> 2, COUNT(*), \
-                 SUM(CAST(CONV(RIGHT({hash}, 16), 16, 10) AS UNSIGNED)) {} GROUP BY 1",
-                self.rows_in(range)
-            ),
-        };
+        let list = format!("{}, {} AS digest", self.key_columns(), self.row_hash(16));
+        Query::new(vec![self.select(&list, &self.condition(range))], self.parts().len())
+    }
 
+    /// Returns the query for a digest of each bucket. The rows are grouped so finely that most buckets stay unchanged
+    /// while the table is written to. MySQL sends one hash per row, and therefore notices if nobody reads them any more.
+    pub(crate) fn buckets(&self) -> Query {
+        let list = format!("{} AS bucket, {} AS digest", self.bucket(), self.row_hash(16));
         Query {
-            statements: vec![sql],
-            key_columns: self.parts().len().max(1),
+            reads_whole_table: true,
+            ..Query::new(vec![self.select(&list, "TRUE")], 1)
         }
     }
-}
 
-/// Reads the columns to compare. `table_filter` selects the table in `information_schema`.
-async fn read_columns(reader: &mut Reader, table_filter: &str) -> Result<Vec<Column>, MysqlError> {
-    let sql = format!(
-        "SELECT COLUMN_NAME, DATA_TYPE, CHARACTER_SET_NAME, COLLATION_NAME, IS_NULLABLE \
-         FROM information_schema.COLUMNS WHERE {table_filter} \
-         AND (EXTRA NOT LIKE '%VIRTUAL GENERATED%' OR ORDINAL_POSITION = 1) ORDER BY ORDINAL_POSITION"
-    );
-    let rows = reader.rows(&sql).await?;
-
-    let columns = rows.iter().map(|row| Column {
-        name: identifier(&row.text_or_empty("COLUMN_NAME")),
-        kind: row.text_or_empty("DATA_TYPE"),
-        charset: row.text("CHARACTER_SET_NAME"),
-        collation: row.text("COLLATION_NAME"),
-        is_nullable: row.is_on("IS_NULLABLE"),
-    });
-    Ok(columns.collect())
+    /// Returns the query that counts the rows that meet `condition`, by their hash.
+    pub(crate) fn row_counts(&self, condition: &str) -> Query {
+        let list = format!("{} AS digest, 1 AS count", self.row_hash(32));
+        Query {
+            counts_rows: true,
+            reads_whole_table: self.index.is_none(),
+            ..Query::new(vec![self.select(&list, condition)], 1)
+        }
+    }
 }
 
 /// Returns the primary key if it is usable, or else the first usable unique index by name.

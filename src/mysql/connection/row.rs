@@ -7,6 +7,7 @@ use mysql_async::prelude::FromValue;
 
 use super::error::MysqlError;
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::time::Wall;
 
 /// A text protocol row, accessed by column name.
 #[derive(Debug, Clone)]
@@ -52,6 +53,15 @@ impl Row {
     /// Returns the column as a GTID set. `at` names the server in an error.
     pub(crate) fn gtids(&self, column: &str, at: &str) -> Result<GtidSet, MysqlError> {
         gtid_set(&self.text_or_empty(column), at)
+    }
+
+    /// Returns a `DATETIME(6)`, truncated to milliseconds. Our sessions use UTC. `None` if it is NULL or too short.
+    pub(in crate::mysql) fn time(&self, column: &str) -> Option<Wall> {
+        const LENGTH_WITH_MILLIS: usize = "2026-11-30T10:00:00.123".len();
+
+        let text = self.text(column)?.replace(' ', "T");
+        let truncated = text.get(..LENGTH_WITH_MILLIS)?;
+        Some(Wall(format!("{truncated}Z")))
     }
 
     /// Returns a binary column, or `None` if it is NULL or missing.

@@ -10,6 +10,7 @@
 //! left to right. If the server rejects that statement or aborts it as too slow, the queries run one by one. Only their
 //! errors are interpreted.
 
+pub(crate) mod conflicts;
 mod filters;
 pub(super) mod log_bytes;
 mod replica_status;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::mysql::connection::error::{MysqlError, OrEmpty};
-use crate::mysql::connection::{Connection, Row, WAIT_TIMEOUT};
+use crate::mysql::connection::{Connection, WAIT_TIMEOUT};
 use mysql_ha_core::model::time::Wall;
 
 /// Our own sessions and scripts write `:=`, which has another statement digest than `=`.
@@ -33,7 +33,7 @@ pub(crate) async fn read_counter(conn: &mut Connection, limit: Duration) -> Resu
 
     let row = conn.row(SQL, limit).await?;
     Ok(Counter {
-        last_set: time(&row),
+        last_set: row.time("at"),
         is_reliable: row.is_on("is_reliable"),
     })
 }
@@ -68,19 +68,10 @@ pub(crate) async fn sessions(
     let mut last_active = BTreeMap::new();
     for row in &rows {
         if let Some(id) = row.number("id")
-            && let Some(at) = time(row)
+            && let Some(at) = row.time("at")
         {
             last_active.insert(id, at);
         }
     }
     Ok(last_active)
-}
-
-/// Reads the column `at`, truncated to milliseconds. Our sessions use UTC. `None` if it is NULL or too short.
-fn time(row: &Row) -> Option<Wall> {
-    const LENGTH_WITH_MILLIS: usize = "2026-11-30T10:00:00.123".len();
-
-    let text = row.text("at")?.replace(' ', "T");
-    let truncated = text.get(..LENGTH_WITH_MILLIS)?;
-    Some(Wall(format!("{truncated}Z")))
 }

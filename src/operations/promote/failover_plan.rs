@@ -13,6 +13,7 @@ use mysql_ha_core::model::time::Wall;
 use mysql_ha_core::quorum::Lock;
 use mysql_ha_core::readiness::{Ages, ExpectedVotes};
 use mysql_ha_core::records::topology;
+use mysql_ha_core::verification;
 
 /// Returns the maximum time until an unresponsive agent's lease expires, or `None` while that agent responds.
 ///
@@ -52,16 +53,20 @@ pub(super) fn describe(mut plan: Plan, ctx: &Context<'_>, topology: &Topology, n
 
     for name in topology.members.keys() {
         let obstacle = if named == Some(name) {
-            why_not_promotable(snapshot, topology, name, plan.allow_newer)
+            why_not_promotable(snapshot, topology, name, plan.overrides())
         } else {
-            why_not_chosen(snapshot, topology, name, plan.allow_newer)
+            why_not_chosen(snapshot, topology, name, plan.overrides())
         };
         plan.candidates.push(candidate(ctx, name, obstacle));
     }
 
     let votes = ExpectedVotes::for_promotion(ctx, named, plan.forced);
     if plan.forced || topology.durability.mode == DurabilityMode::Async {
-        plan.would_be_lost = would_be_lost(ctx, topology, &votes.locks());
+        let transactions = would_be_lost(ctx, topology, &votes.locks());
+        plan.would_be_lost = match plan.to.as_ref().and_then(|to| verification::loss(topology, to)) {
+            Some(rows) => format!("{rows}, and {transactions}"),
+            None => transactions,
+        };
     }
 
     if plan.forced {

@@ -29,7 +29,7 @@ use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::model::timing;
 use mysql_ha_core::readiness;
 use mysql_ha_core::records::topology;
-use mysql_ha_core::verification;
+use mysql_ha_core::verification::{self, DataState};
 use plan::Plan;
 use request::{
     GRACE, agent_detail, asked_by, await_released_switchover, await_result, describe_timeout, new_request, submit,
@@ -199,7 +199,7 @@ pub(crate) fn plan(node: &NodeConfig, snapshot: &ClusterSnapshot, options: Optio
     };
     match target {
         Ok(target) => {
-            add_data_warning(&mut plan, snapshot, topology, &target);
+            add_data_warning(&mut plan, &ctx, topology, &target);
             plan.to = Some(target);
         }
         Err(why) => plan.refused = Some(why),
@@ -212,17 +212,25 @@ pub(crate) fn plan(node: &NodeConfig, snapshot: &ClusterSnapshot, options: Optio
     }
 }
 
-/// Adds a warning and the expected loss if `verify` has found that `target` lacks data, or if its data is unverified.
-fn add_data_warning(plan: &mut Plan, snapshot: &ClusterSnapshot, topology: &Topology, target: &str) {
+/// Adds the expected loss unless `target` is known to have the primary's rows, and a warning if they may differ.
+fn add_data_warning(plan: &mut Plan, ctx: &Context<'_>, topology: &Topology, target: &str) {
     if let Some(data) = verification::loss(topology, target) {
         let warning = Message::new(format!("this gives up {data}")).with_hint("see docs/guides/verify.md#repair");
         plan.warnings.push(warning);
         plan.would_be_lost = data;
-    } else if let Some(finding) = verification::unverified::finding(snapshot)
-        && verification::unverified::reason(topology, target).is_some()
-    {
-        plan.warnings.push(finding);
-        plan.would_be_lost = "any writes that were not logged".to_owned();
+        return;
+    }
+
+    // A standby is verified against its source, whichever member leads it.
+    if topology.standby().is_some() {
+        return;
+    }
+
+    if let Some(suspicion) = verification::suspicion(topology, target) {
+        plan.warnings.push(suspicion.context(target));
+        plan.would_be_lost = format!("any rows that never reached {target}");
+    } else if ctx.data_state(target) == DataState::Uncompared {
+        plan.would_be_lost = "no transaction, but the rows have not been compared yet".to_owned();
     }
 }
 

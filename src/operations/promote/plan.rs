@@ -3,6 +3,7 @@
 use serde::{Serialize, Serializer};
 
 use super::dry_run::DryRunReport;
+use mysql_ha_core::eligibility::candidates::Overrides;
 use mysql_ha_core::model::message::Message;
 
 /// What `promote` would do; the JSON form of `promote --dry-run --json`.
@@ -23,7 +24,7 @@ pub(crate) struct Plan {
     pub would_be_lost: String,
     /// No primary can switch over, so this is an election that only `to` may lead.
     pub after_loss: bool,
-    /// `--allow-data-loss`: skips the quorum and watermark checks.
+    /// `--allow-data-loss`: skips the quorum and watermark checks, and allows a target that lacks rows.
     pub forced: bool,
     /// `--allow-newer`: allows a target that replicas on an older version cannot replicate from.
     pub allow_newer: bool,
@@ -72,6 +73,14 @@ pub(super) fn serialize_warnings<S: Serializer>(warnings: &[Message], serializer
 }
 
 impl Plan {
+    /// Returns the rules that the operator has waived.
+    pub(super) fn overrides(&self) -> Overrides {
+        Overrides {
+            allow_newer: self.allow_newer,
+            allow_data_loss: self.forced,
+        }
+    }
+
     /// Renders the warnings, each with its hint on the next line.
     pub(crate) fn warnings_text(&self) -> String {
         self.warnings
@@ -119,7 +128,8 @@ impl Plan {
 
         let is_dry_run = self.dry_run_report.is_some();
         if self.forced && !is_dry_run {
-            return Some(format!("forcing a failover from {from} to {to}, which loses {loss}\n"));
+            let change = if self.after_loss { "failover" } else { "switchover" };
+            return Some(format!("forcing a {change} from {from} to {to}, which loses {loss}\n"));
         }
 
         let action = if self.after_loss { "fail over" } else { "switch over" };
@@ -141,7 +151,11 @@ impl Plan {
 
         // A reason may already start with the name and the verdict. Print them only once.
         let repeated = format!("{} {verdict}: ", candidate.name);
-        let why = candidate.why.to_string();
+        let mut why = candidate.why.to_string();
+        if self.refused.as_ref() == Some(&candidate.why) {
+            // The first line has the hints.
+            candidate.why.text().clone_into(&mut why);
+        }
         let why = why.strip_prefix(&repeated).unwrap_or(&why);
 
         format!("  {:<16} {verdict}: {why}\n", candidate.name)

@@ -27,7 +27,7 @@ pub(super) fn describe(mut plan: Plan, ctx: &Context<'_>, topology: &Topology, n
         let obstacle = if !is_named && let Some(why) = only_by_name(&ctx.view.snapshot, name) {
             Some(Obstacle { why, transient: false })
         } else {
-            obstacle(ctx, topology, name, plan.allow_newer)
+            obstacle(ctx, topology, name, plan.overrides())
         };
         plan.candidates.push(candidate(ctx, name, obstacle));
     }

@@ -3,12 +3,14 @@
 //! The command gets its own process group, which is killed as a whole. Otherwise a killed script's child could still
 //! carry out the abandoned action.
 
+use std::ffi::OsStr;
 use std::io;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process_group};
-use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
+use tokio::net::unix::pipe::Receiver;
 use tokio::process::{Child, Command};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -124,6 +126,27 @@ impl Drop for Group {
 pub(crate) async fn run(argv: &[String], limit: Duration) -> Result<(), CommandError> {
     let (result, _output) = run_with_output(argv, limit, Stdio::null).await;
     result
+}
+
+/// Runs this program with `arguments`, without a time limit, and passes each line of its output to `read_line`.
+/// Cancellation kills it.
+pub(crate) async fn run_self(arguments: &[&OsStr], mut read_line: impl FnMut(&str)) -> Result<(), CommandError> {
+    // This is still the running release after an upgrade has replaced the file.
+    let mut command = Command::new("/proc/self/exe");
+    let (reader, writer) = io::pipe()?;
+    command
+        .arg0(env!("CARGO_PKG_NAME"))
+        .args(arguments)
+        .stdout(writer.try_clone()?)
+        .stderr(writer);
+    let mut lines = BufReader::new(Receiver::from_owned_fd(reader.into())?).lines();
+
+    let group = Group::spawn_in_background(command).await?;
+    group.reset_oom_score();
+    while let Some(line) = lines.next_line().await? {
+        read_line(&line);
+    }
+    group.wait_and_kill(EXIT_TIMEOUT).await
 }
 
 /// Like `run`. With [`Stdio::piped`], also returns up to 16 KB each of stdout and stderr, unless it times out.

@@ -19,7 +19,7 @@ use mysql_ha_core::readiness::Readiness;
 use super::{AgentFixture, tool};
 
 /// The stable metric names (`docs/reference/metrics.md`).
-const NAMES: [&str; 37] = [
+const NAMES: [&str; 38] = [
     "standby",
     "standby_lag_seconds",
     "site_switchover_ready",
@@ -49,6 +49,7 @@ const NAMES: [&str; 37] = [
     "semi_sync_bypasses_total",
     "errant_transactions",
     "data_differs",
+    "data_state",
     "last_verified_timestamp_seconds",
     "certificate_expiry_timestamp_seconds",
     "disk_free_bytes",
@@ -418,6 +419,7 @@ fn failover_readiness_metric() {
             "async, all lag",
             primary().with(|w| {
                 durability(w, DurabilityMode::Async);
+                w.lease().watermark = fixtures::world::gtids(10);
                 w.agent("db2").lag_ms = Some(30_001);
                 w.agent("db3").lag_ms = None;
             }),

@@ -13,7 +13,12 @@ use tokio::time::sleep;
 
 use crate::restores::shell;
 
+/// Returns the options of most tests. They look at suspicions, which the automatic comparison would end.
 pub(super) fn options() -> ClusterOptions {
+    default_options().set("*", "verify.automatic", false)
+}
+
+pub(super) fn default_options() -> ClusterOptions {
     ClusterOptions {
         own_accounts: true,
         mysqld: light_mysqld(),
@@ -220,7 +225,7 @@ impl Bed {
         bed
     }
 
-    /// Makes west the standby of east after [`load_dump`], and verifies it.
+    /// Makes west the standby of east after [`load_dump`], and verifies it unless the agents do.
     pub(super) async fn keeping_data(sites: Sites) -> Self {
         let follow = format!("{} --keep-data", follow_line(&sites.east));
         command(&sites.west, &follow).await.expect_code(0);
@@ -229,7 +234,13 @@ impl Bed {
             writers: SiteWriters::start(&sites, [writer(), writer()]),
             sites,
         };
-        command(&bed.sites.west, "verify").await.expect_code(0);
+        let settings = &bed.sites.west.options.settings;
+        if settings
+            .iter()
+            .any(|(_, key, value)| key == "verify.automatic" && *value == false)
+        {
+            command(&bed.sites.west, "verify").await.expect_code(0);
+        }
         bed.ready().await;
         bed
     }

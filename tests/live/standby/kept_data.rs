@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use support::test_bed::{LIMIT, at_rest};
 use support::{Host, Sites, run, wait_for};
 
-use super::bed::{Bed, command, follow_line, head, load_dump, options};
+use super::bed::{Bed, command, default_options, follow_line, head, load_dump};
 
 async fn applier_errors(host: &Host) -> Vec<String> {
     host.query("SELECT DATA FROM performance_schema.error_log WHERE PRIO = 'Error' AND DATA LIKE '%heartbeat%'")
@@ -16,7 +16,7 @@ async fn applier_errors(host: &Host) -> Vec<String> {
 #[ignore = "needs root"]
 fn an_old_cluster_from_a_dump_is_ready_within_a_minute_and_no_heartbeat_stops_it() {
     run("standby_kept", async |sandbox| {
-        let sites = Sites::start(&sandbox, options(), options()).await;
+        let sites = Sites::start(&sandbox, default_options(), default_options()).await;
         load_dump(&sites).await;
 
         // The standby will replay another primary's heartbeats and markers, and the record of a disabled event.

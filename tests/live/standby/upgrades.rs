@@ -9,8 +9,8 @@ use support::{Cluster, Kind, Sandbox, SiteWriters, Sites, run, wait_until_settle
 use tokio::time::sleep;
 
 use super::bed::{
-    Bed, command, command_of_build, command_on, create_accounts, drop_application, follow_line, head, options, reports,
-    writer,
+    Bed, command, command_of_build, command_on, create_accounts, default_options, drop_application, follow_line, head,
+    reports, writer,
 };
 use crate::upgrades::{CREATE_ORDERS, OperatorState, gate_opens, previous_version, start_agents, upgrade};
 
@@ -18,7 +18,7 @@ const PROMOTE: &str = "standby promote --allow-data-loss";
 
 /// Starts both sites with the `previous` release, which also links them.
 async fn start_linked(sandbox: &Sandbox, previous: &Path) -> Bed {
-    let options = options().set("*", "failover.catch_up_timeout", "5s");
+    let options = default_options().set("*", "failover.catch_up_timeout", "5s");
     let sites = Sites::start(sandbox, options.clone(), options).await;
     let [east, west] = sites.both();
     drop_application(west).await;

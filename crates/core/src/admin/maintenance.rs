@@ -256,8 +256,7 @@ fn failover_obstacle(
     };
 
     let mut eligible = replicas.agents.clone();
-    eligible
-        .retain(|agent| candidates::why_not_chosen(&without_member, &without_primary, &agent.name, false).is_none());
+    eligible.retain(|agent| candidates::may_be_chosen(&without_member, &without_primary, &agent.name));
     if eligible.len() <= replicas.promoted {
         return Some("no replica would be eligible for promotion");
     }
@@ -348,7 +347,7 @@ fn check_caught_up<'a>(
         && let Some(problem) = server
             .ineligible
             .iter()
-            .find(|problem| problem.kind == IneligibleKind::Filters)
+            .find(|problem| problem.kind == IneligibleKind::MissingData)
     {
         return Err(problem.why.clone().context(format!("{name} is not back")));
     }

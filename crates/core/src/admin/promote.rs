@@ -4,12 +4,14 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use crate::context::Context;
-use crate::eligibility::candidates::{only_by_name, why_not_promotable};
+use crate::eligibility::candidates::{Overrides, data_obstacle, only_by_name, why_not_promotable};
 use crate::eligibility::policy;
+use crate::eligibility::ranking::{self, Occasion};
 use crate::model::message::Message;
 use crate::model::records::Topology;
 use crate::readiness::{ExpectedVotes, best_candidate};
 use crate::switchover;
+use crate::verification;
 
 /// The operator's arguments.
 #[derive(Debug, Clone, Copy, Default)]
@@ -22,6 +24,17 @@ pub struct Options<'a> {
     pub allow_newer: bool,
 }
 
+impl Options<'_> {
+    /// Returns the rules that the operator has waived.
+    #[must_use]
+    pub fn overrides(self) -> Overrides {
+        Overrides {
+            allow_newer: self.allow_newer,
+            allow_data_loss: self.force,
+        }
+    }
+}
+
 /// Returns whether there is a primary whose agent can perform a switchover.
 pub fn can_switch_over(ctx: &Context<'_>, topology: &Topology) -> bool {
     let primary = topology.primary.as_ref().and_then(|name| ctx.agent(name));
@@ -30,15 +43,19 @@ pub fn can_switch_over(ctx: &Context<'_>, topology: &Topology) -> bool {
         .is_some_and(|server| server.healthy)
 }
 
-/// Returns the target of a switchover, or why it is refused. Ready replicas rank before those with a transient
-/// obstacle, then lag, priority and name decide.
+/// Returns the target of a switchover, or why it is refused.
 pub fn switchover_target(ctx: &Context<'_>, topology: &Topology, options: Options<'_>) -> Result<String, Message> {
-    if options.force {
+    let target = choose_switchover_target(ctx, topology, options)?;
+    if options.force && verification::loss(topology, &target).is_none() {
         return Err(Message::new("a switchover is possible without data loss").with_hint("omit --allow-data-loss"));
     }
+    Ok(target)
+}
 
+/// Checks the named target, or else chooses the best by [`TargetRank`].
+fn choose_switchover_target(ctx: &Context<'_>, topology: &Topology, options: Options<'_>) -> Result<String, Message> {
     if let Some(name) = options.target {
-        return match switchover::obstacle(ctx, topology, name, options.allow_newer) {
+        return match switchover::obstacle(ctx, topology, name, options.overrides()) {
             Some(obstacle) if !obstacle.transient => Err(obstacle.why),
             _ => Ok(name.to_owned()),
         };
@@ -55,6 +72,8 @@ pub fn switchover_target(ctx: &Context<'_>, topology: &Topology, options: Option
 /// Orders the possible targets of a switchover, best first. Each field outranks those after it.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct TargetRank {
+    data: verification::Rank,
+    is_outranked: bool,
     has_transient_obstacle: bool,
     lag: Duration,
     priority: Reverse<u32>,
@@ -69,7 +88,7 @@ fn rank_target(ctx: &Context<'_>, topology: &Topology, name: &str, options: Opti
         return None;
     }
 
-    let obstacle = switchover::obstacle(ctx, topology, name, options.allow_newer);
+    let obstacle = switchover::obstacle(ctx, topology, name, options.overrides());
     if obstacle.as_ref().is_some_and(|obstacle| !obstacle.transient) {
         return None;
     }
@@ -81,6 +100,8 @@ fn rank_target(ctx: &Context<'_>, topology: &Topology, name: &str, options: Opti
     }
 
     Some(TargetRank {
+        data: verification::rank(topology, name),
+        is_outranked: ranking::outranked(&ctx.view.snapshot, topology, name, Occasion::Promote).is_some(),
         has_transient_obstacle: obstacle.is_some(),
         lag,
         priority: Reverse(agent.priority),
@@ -95,26 +116,32 @@ pub fn failover_target(ctx: &Context<'_>, topology: &Topology, options: Options<
         if options.force && topology.is_detached(name) && is_running {
             return Ok(name.to_owned());
         }
-        if let Some(why) = why_not_promotable(&ctx.view.snapshot, topology, name, options.allow_newer) {
+        if let Some(why) = why_not_promotable(&ctx.view.snapshot, topology, name, options.overrides()) {
             return Err(why);
         }
     }
 
     let quorum_obstacle = ExpectedVotes::for_promotion(ctx, options.target, false).obstacle(ctx, topology);
-    if options.force {
-        // Under a paused lease, only force can replace a dead host: its server cannot be proven read-only.
-        let needs_force = quorum_obstacle.is_some() || policy::paused_lease(ctx);
-        if !needs_force {
-            return Err(Message::new("promotion is possible without data loss").with_hint("omit --allow-data-loss"));
-        }
-    } else if let Some(why) = quorum_obstacle {
+    if let Some(why) = &quorum_obstacle
+        && !options.force
+    {
         let hint = "bring the missing members back, or see 'mysql-ha-agent promote --allow-data-loss --dry-run'";
-        return Err(why.context("promotion could lose acknowledged writes").with_hint(hint));
+        return Err(why
+            .clone()
+            .context("promotion could lose acknowledged writes")
+            .with_hint(hint));
     }
 
     let target = match options.target {
         Some(name) => name,
-        None => best_candidate(ctx, topology, options.allow_newer).ok_or("no available server can be promoted")?,
+        None => best_candidate(ctx, topology, options.overrides()).ok_or("no available server can be promoted")?,
     };
+
+    // Under a paused lease, only force can replace a dead host: its server cannot be proven read-only.
+    let lacks_rows = data_obstacle(&ctx.view.snapshot, topology, target).is_some();
+    let needs_force = quorum_obstacle.is_some() || policy::paused_lease(ctx) || lacks_rows;
+    if options.force && !needs_force {
+        return Err(Message::new("promotion is possible without data loss").with_hint("omit --allow-data-loss"));
+    }
     Ok(target.to_owned())
 }

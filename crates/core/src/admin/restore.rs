@@ -177,7 +177,7 @@ pub fn check_promotable<'a>(
 
     // These problems end with the restore. `Filters` is among them because every detached server reports it.
     let ends_with_restore = [
-        IneligibleKind::Filters,
+        IneligibleKind::MissingData,
         IneligibleKind::NoProgress,
         IneligibleKind::DiskNearlyFull,
     ];

@@ -17,14 +17,14 @@ use crate::eligibility::policy;
 use crate::eligibility::problems;
 use crate::message::incident;
 use crate::model::action::{Action, Op, Purpose};
-use crate::model::facts::ServerFacts;
+use crate::model::facts::{ServerFacts, has_data_conflict};
 use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
-use crate::model::records::{Role, Topology};
+use crate::model::records::{Conflict, Role, Topology};
 use crate::model::time::{Moment, Wall};
 use crate::recovery::clone;
-use crate::verification::unverified;
+use crate::verification::{conflicts, unverified};
 
 /// How long a former primary still reports signs of unlogged writes. Its last check comes after the role change.
 const REPORT_AFTER_TERM: Duration = Duration::from_secs(30);
@@ -287,6 +287,31 @@ pub(crate) fn unlogged_writes(ctx: &Context<'_>, history: &History, topology: &T
         return None;
     }
     unverified::after_unlogged_write(topology, ctx.me(), latest_sign)
+}
+
+/// Returns `topology` with this server's latest data conflict recorded. `None` if there is nothing new to record, or if
+/// a role change is under way, whose votes a write would invalidate.
+pub(crate) fn data_conflict(ctx: &Context<'_>, topology: &Topology) -> Option<Topology> {
+    let is_recorded_server = ctx.member()?.server_uuid == ctx.facts()?.server_uuid;
+    if topology.primary.is_none() || !is_recorded_server {
+        return None;
+    }
+
+    if let Some(logged) = &ctx.view.server.conflict
+        && let Some(next) = conflicts::recorded(topology, ctx.me(), logged)
+    {
+        return Some(next);
+    }
+
+    // MySQL's error log may be filtered, or lie outside `performance_schema`.
+    if !has_data_conflict(ctx.channel()?) || conflicts::of(topology, ctx.me()).is_some() {
+        return None;
+    }
+    let current = Conflict {
+        at: ctx.view.wall.clone(),
+        ..Conflict::default()
+    };
+    conflicts::recorded(topology, ctx.me(), &current)
 }
 
 /// Returns the GTIDs that this server is known to have executed as the holder of the current lease. `None` if it is not

@@ -7,6 +7,7 @@ pub mod non_sync;
 pub mod policy;
 pub mod problems;
 mod progress;
+pub(crate) mod ranking;
 pub(crate) mod rehearsals;
 pub mod requirements;
 pub(crate) mod skips;

@@ -51,6 +51,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::context::Context;
 use crate::lease::PauseTerm;
+use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{Lease, Mode, Pause, Progress, SwitchoverRequest, Topology};
@@ -221,6 +222,20 @@ fn manual_read_only(ctx: &Context<'_>) -> Option<Blocker> {
     );
     let why = Message::new("the server was manually set read-only and no other member took over").with_hint(hint);
     Some((Reason::ManualReadOnly, why))
+}
+
+/// Returns whether a leader that has `received` these transactions may be promoted automatically in `async` mode. `lag`
+/// is the age of its newest heartbeat, if that is known.
+pub(crate) fn is_recent_enough(
+    ctx: &Context<'_>,
+    received: &GtidSet,
+    lag: Option<Duration>,
+    max_lag: Duration,
+) -> bool {
+    // The watermark is at most one renewal old. Having it outweighs the heartbeat's age.
+    let watermark = ctx.lease_node().map(|lease| &lease.record.watermark);
+    let has_watermark = watermark.is_some_and(|watermark| !watermark.is_empty() && received.contains(watermark));
+    has_watermark || lag.is_some_and(|lag| lag <= max_lag)
 }
 
 pub(crate) fn describe_cooldown(left: Duration) -> String {

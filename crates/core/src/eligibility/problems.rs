@@ -143,7 +143,7 @@ pub(crate) fn local_problems(ctx: &Context<'_>, state: &Eligibility) -> Vec<Inel
     let has_until_condition = channel.is_some_and(|channel| channel.until);
 
     let checks = [
-        (Kind::Filters, missing_data(ctx, state, facts)),
+        (Kind::MissingData, missing_data(ctx, state, facts)),
         (Kind::BinaryLog, facts.heartbeat_not_logged.clone()),
         (Kind::Address, advertises_source(ctx, facts)),
         (Kind::SharedAddress, shared_address(ctx, facts)),
@@ -222,7 +222,7 @@ fn unobserved(ctx: &Context<'_>) -> Option<Message> {
     Some(format!("the agent has been unable to read the server's state for more than {seconds} s").into())
 }
 
-/// Returns why the server may lack acknowledged writes. All causes are published as [`IneligibleKind::Filters`].
+/// Returns why the server may lack acknowledged writes.
 fn missing_data(ctx: &Context<'_>, state: &Eligibility, facts: &ServerFacts) -> Option<Message> {
     missing_rows(ctx, state).or_else(|| filtered_data(ctx, facts))
 }
@@ -415,7 +415,7 @@ pub(crate) fn cannot_vote(ctx: &Context<'_>, state: &Eligibility) -> Option<Mess
 
 /// Returns whether an agent reports that its server may lack data that its GTID set includes.
 pub(crate) fn lacks_data(agent: &AgentRecord) -> bool {
-    has(agent, IneligibleKind::Filters)
+    has(agent, IneligibleKind::MissingData)
 }
 
 /// Returns the problem that `agent` has published if a loaded dump has replaced its server's accounts.

@@ -82,7 +82,7 @@ pub(crate) fn is_excluded(topology: &Topology, agent: &AgentRecord) -> bool {
     let has_excluding_problem = server
         .ineligible
         .iter()
-        .any(|problem| matches!(problem.kind, IneligibleKind::Filters | IneligibleKind::ApplierUntil));
+        .any(|problem| matches!(problem.kind, IneligibleKind::MissingData | IneligibleKind::ApplierUntil));
     was_replaced || has_excluding_problem
 }
 

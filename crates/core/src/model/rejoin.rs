@@ -1,5 +1,6 @@
 //! Rejoin requests and the state of a clone.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -190,8 +191,35 @@ pub struct ClonePlan {
     pub primary: String,
     /// The losses that the cluster's records show.
     pub losses: Vec<Loss>,
+    /// The rows that nothing shows the primary to have.
+    pub unproven: UnprovenRows,
     /// `--allow-data-loss`.
     pub allow_data_loss: bool,
+}
+
+/// The rows that the agent compares with the primary's before a clone erases them. It saves those that differ.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum UnprovenRows {
+    /// All of them.
+    #[default]
+    All,
+    /// Those of these tables, each `schema.table`. There may be none.
+    Of(BTreeSet<String>),
+}
+
+impl UnprovenRows {
+    /// Returns whether there is nothing to compare.
+    pub fn is_empty(&self) -> bool {
+        matches!(self, Self::Of(tables) if tables.is_empty())
+    }
+
+    /// Returns whether the rows of `table` are among them.
+    pub fn contains(&self, table: &TableName) -> bool {
+        match self {
+            Self::All => true,
+            Self::Of(tables) => tables.contains(&table.to_string()),
+        }
+    }
 }
 
 /// What is known about the data that a clone erases.
@@ -237,6 +265,13 @@ pub enum Loss {
         /// The member whose data would be erased.
         member: String,
     },
+    /// The member's [`UnprovenRows`] could not be compared, or those that differ could not be saved.
+    Uncompared {
+        /// The member whose data would be erased.
+        member: String,
+        /// What went wrong.
+        why: Message,
+    },
     /// The member is down, and would be erased when it returns.
     Unknown {
         /// The member whose data cannot be examined.
@@ -245,7 +280,7 @@ pub enum Loss {
 }
 
 /// A table's name, qualified by its schema.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TableName {
     /// The schema's name, without quotes.
     pub schema: String,

@@ -12,7 +12,7 @@ use super::gtid::GtidSet;
 use super::high_water_mark::HighWaterMark;
 use super::lifecycle::Lifecycle;
 use super::message::Message;
-use super::records::{CertificateReport, DivergenceRecord, Rehearsals, Rotation, Stage};
+use super::records::{CertificateReport, ComparisonReport, Conflict, DivergenceRecord, Rehearsals, Rotation, Stage};
 use super::rejoin::{CloneProgress, CloneRecord, RejoinRequest, RejoinResult};
 use super::remote::RemoteView;
 use super::results::ActionResults;
@@ -89,6 +89,12 @@ pub struct Server {
     pub has_replaced_accounts: bool,
     /// When a session last showed a sign of writing without the binary log.
     pub unlogged_write_at: Option<Wall>,
+    /// The data conflicts in MySQL's error log.
+    pub conflict: Option<Conflict>,
+    /// The comparison of data that the agent runs, or has failed to finish.
+    pub comparison: Option<ComparisonReport>,
+    /// The files in `state_dir` with rows that were saved before a clone.
+    pub saved_rows: Vec<String>,
     /// The results of logging in to the other members. `None` if this agent does not rehearse.
     pub rehearsals: Option<Rehearsals>,
     /// The other side of the cluster's link, if it has one.

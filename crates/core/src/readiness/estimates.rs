@@ -9,7 +9,7 @@ use crate::model::backlog::Backlog;
 use crate::model::records::{AgentRecord, DurabilityMode, IneligibleKind, Topology};
 use crate::model::time::Wall;
 use crate::quorum;
-use crate::verification;
+use crate::verification::{self, DataState};
 
 /// A replica with less lag has received about as much as any other.
 const SMALL_LAG_MS: u64 = 5_000;
@@ -104,11 +104,14 @@ pub(super) fn applier_backlog(ctx: &Context<'_>, agent: &AgentRecord) -> Duratio
 /// Estimates the number of transactions that a failover would lose. The quorum makes that 0 in `lossless` mode. In
 /// `async` mode only those that no voter has received are lost, because the leader fetches from the others.
 ///
-/// Returns `None` if the primary has not reported, or if a successor's data may differ from the primary's.
+/// Returns `None` if the primary has not reported. It also does so instead of 0 unless every successor is known to have
+/// the primary's rows.
 pub(super) fn would_be_lost(ctx: &Context<'_>, topology: &Topology) -> Option<u64> {
-    if differing_data(ctx, topology).is_some() {
-        return None;
-    }
+    let count = unreceived_transactions(ctx, topology)?;
+    (count > 0 || differing_data(ctx, topology).is_none()).then_some(count)
+}
+
+fn unreceived_transactions(ctx: &Context<'_>, topology: &Topology) -> Option<u64> {
     if topology.durability.has_sync_set() || topology.standby().is_some() {
         return Some(0);
     }
@@ -126,12 +129,22 @@ pub(super) fn differing_data(ctx: &Context<'_>, topology: &Topology) -> Option<S
         return Some(format!("that would lose {data}"));
     }
 
-    let is_unverified = names
-        .iter()
-        .any(|name| verification::unverified::reason(topology, name).is_some());
-    // A standby is unverified against its source, whichever member leads it.
-    if is_unverified && topology.standby().is_none() {
-        return Some("the data is unverified, so unlogged writes may be lost".to_owned());
+    // A standby is verified against its source, whichever member leads it.
+    if topology.standby().is_some() {
+        return None;
+    }
+
+    for name in names {
+        match DataState::of(&ctx.view.snapshot, topology, name) {
+            DataState::Suspected if verification::conflicts::of(topology, name).is_some() => {
+                return Some(format!("{name} has met a data conflict, so it may lack rows"));
+            }
+            DataState::Suspected => return Some("the data is unverified, so unlogged writes may be lost".to_owned()),
+            _ if !verification::is_compared(topology, name) => {
+                return Some("the rows have not been compared yet, so some may be lost".to_owned());
+            }
+            _ => {}
+        }
     }
     None
 }

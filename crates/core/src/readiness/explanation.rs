@@ -43,6 +43,7 @@ pub(super) fn describe(
     let text = match readiness {
         Readiness::Ready => return describe_ready(ctx, lost),
         Readiness::Degraded => return describe_degraded(ctx),
+        Readiness::NoCandidate => return describe_no_candidate(ctx),
         Readiness::NoQuorum => return describe_no_quorum(ctx),
         Readiness::Cooldown => return describe_cooldown(ctx, cooldown.unwrap_or_default()),
         Readiness::LoginRefused | Readiness::Unproven | Readiness::WouldBlock | Readiness::AwaitingStandby => {
@@ -55,7 +56,6 @@ pub(super) fn describe(
         Readiness::NoPrimary => "no server is writable: a failover is in progress or blocked",
         Readiness::Paused => "automatic failover is paused",
         Readiness::UnmanagedReplica => "writes acknowledged only by an unmanaged semi-sync replica would be lost",
-        Readiness::NoCandidate => "no replica is eligible for promotion",
         Readiness::NotAutomatic if ctx.last_writer().is_some_and(|primary| is_manual(ctx, primary)) => {
             "failover.mode is manual on the primary, which keeps its role if mysqld fails"
         }
@@ -63,6 +63,21 @@ pub(super) fn describe(
         Readiness::TooFarBehind => "every candidate lags by more than failover.max_lag",
     };
     Message::new(text)
+}
+
+/// Says that nobody could be promoted, with the repair of the first replica that lacks rows.
+fn describe_no_candidate(ctx: &Context<'_>) -> Message {
+    let message = Message::new("no replica is eligible for promotion");
+    let Some(topology) = ctx.topology().map(|node| &node.record) else {
+        return message;
+    };
+
+    for name in topology.members.keys() {
+        if let Some(why) = candidates::data_obstacle(&ctx.view.snapshot, topology, name) {
+            return message.and(why.context(name));
+        }
+    }
+    message
 }
 
 /// Says that the replicas may lack writes, and why if semi-sync was bypassed.
@@ -114,14 +129,17 @@ fn describe_loss(ctx: &Context<'_>, lost: Option<u64>) -> String {
         return "it would be the standby leader, and stay read-only".to_owned();
     }
 
+    let doubt = ctx
+        .topology()
+        .and_then(|topology| differing_data(ctx, &topology.record));
     match lost {
         Some(0) if has_filters(ctx) => "only writes that the filters exclude would be lost".to_owned(),
         Some(0) => "no acknowledged writes would be lost".to_owned(),
-        Some(count) => format!("about {count} transactions would be lost, as of the last reports"),
-        None => ctx
-            .topology()
-            .and_then(|topology| differing_data(ctx, &topology.record))
-            .unwrap_or_else(|| "the possible data loss is unknown".to_owned()),
+        Some(count) => {
+            let doubt = doubt.map(|doubt| format!("; {doubt}")).unwrap_or_default();
+            format!("about {count} transactions would be lost, as of the last reports{doubt}")
+        }
+        None => doubt.unwrap_or_else(|| "the possible data loss is unknown".to_owned()),
     }
 }
 

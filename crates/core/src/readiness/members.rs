@@ -1,30 +1,41 @@
 //! Predicts which members would vote in an election, and which could win it.
 
+use std::time::Duration;
+
 use crate::context::Context;
-use crate::eligibility::{candidates, no_ops, non_sync, stalls};
+use crate::eligibility::candidates::{self, Overrides};
+use crate::eligibility::ranking::{self, Occasion};
+use crate::eligibility::{no_ops, non_sync, policy, stalls};
+use crate::model::backlog::FAR;
 use crate::model::message::Message;
-use crate::model::records::{AgentRecord, Mode, Topology, Vote};
+use crate::model::records::{AgentRecord, Mode, ServerRecord, Topology, Vote};
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
 use crate::quorum::{self, Lock, Ranking};
 use crate::records::topology;
+use crate::verification;
 
 /// Returns the promotable member that an election would rank first.
-pub(crate) fn best_candidate<'a>(ctx: &Context<'a>, topology: &Topology, allow_newer: bool) -> Option<&'a str> {
+pub(crate) fn best_candidate<'a>(ctx: &Context<'a>, topology: &Topology, overrides: Overrides) -> Option<&'a str> {
     let snapshot = &ctx.view.snapshot;
     // No server has an empty UUID, so this includes the no-ops of every member.
     let no_ops = no_ops::proven_by_peers(snapshot, "");
 
-    let rankings: Vec<Ranking<'a>> = snapshot
-        .agents
-        .values()
-        .map(|node| &node.record)
-        .filter(|agent| candidates::why_not_chosen(snapshot, topology, &agent.name, allow_newer).is_none())
-        .filter(|agent| candidates::yields_for_data(snapshot, topology, &agent.name, Mode::Manual).is_none())
-        .filter(|agent| candidates::yields_for_series(snapshot, topology, &agent.name).is_none())
+    let mut agents: Vec<&AgentRecord> = snapshot.agents.values().map(|node| &node.record).collect();
+    agents.retain(|agent| candidates::why_not_chosen(snapshot, topology, &agent.name, overrides).is_none());
+    agents.retain(|agent| ranking::outranked(snapshot, topology, &agent.name, Occasion::Promote).is_none());
+
+    // A member that lacks rows outranks nobody, so with `--allow-data-loss` several of them may be left.
+    let best_data = agents
+        .iter()
+        .map(|agent| verification::rank(topology, &agent.name))
+        .min()?;
+    agents.retain(|agent| verification::rank(topology, &agent.name) == best_data);
+
+    let rankings: Vec<Ranking<'a>> = agents
+        .into_iter()
         .filter_map(|agent| Ranking::of(agent, &no_ops))
         .collect();
-
     let best = rankings.iter().find(|ranking| quorum::rank(ranking, &rankings) == 0)?;
     Some(best.name)
 }
@@ -37,8 +48,9 @@ pub(super) fn successors<'a>(ctx: &Context<'a>, topology: &'a Topology) -> Vec<&
     let agents = automatic_candidates(ctx, topology, primary);
     let all: Vec<&str> = agents.into_iter().map(|agent| agent.name.as_str()).collect();
 
+    let in_election = as_in_election(topology);
     let mut preferred = all.clone();
-    preferred.retain(|name| candidates::yields(&ctx.view.snapshot, topology, name).is_none());
+    preferred.retain(|name| ranking::outranked(&ctx.view.snapshot, &in_election, name, Occasion::Forecast).is_none());
     if preferred.is_empty() { all } else { preferred }
 }
 
@@ -56,17 +68,27 @@ pub(super) fn automatic_candidates<'a>(
         return automatic;
     }
 
-    let lag_of = |agent: &AgentRecord| agent.server.as_ref()?.lag_ms;
-    let mut within_max_lag = automatic.clone();
-    within_max_lag.retain(|agent| is_within_max_lag(agent, lag_of(agent)));
-    if !within_max_lag.is_empty() {
-        return within_max_lag;
-    }
+    // The leader fetches from the other voters, and applies it all, before its lag is judged.
+    let voters = voters(ctx, Some(primary));
+    let servers: Vec<&ServerRecord> = voters.iter().filter_map(|agent| agent.server.as_ref()).collect();
+    let received = quorum::received(&ExpectedVotes::of(voters).locks());
+    let least_lag = servers.iter().filter_map(|server| lag_once_applied(server)).min();
 
-    // A lagging leader fetches from the other voters before its lag is judged.
-    let least_lag = voters(ctx, Some(primary)).into_iter().filter_map(lag_of).min();
-    automatic.retain(|agent| is_within_max_lag(agent, least_lag));
+    automatic.retain(|agent| {
+        let max_lag = Duration::from_millis(agent.limits.max_lag_ms);
+        policy::is_recent_enough(ctx, &received, least_lag, max_lag)
+    });
     automatic
+}
+
+/// Estimates a server's lag after it has applied its relay log. The published lag includes the applier's part, which is
+/// taken to be all of it if a long backlog is still growing.
+fn lag_once_applied(server: &ServerRecord) -> Option<Duration> {
+    let is_receiving = server.source.as_ref().is_some_and(|source| source.io_running) && !server.receives_nothing;
+    if is_receiving && server.retrieved.subtract(&server.executed).count() >= FAR {
+        return Some(Duration::ZERO);
+    }
+    server.lag_ms.map(Duration::from_millis)
 }
 
 /// Returns whether `lag_ms` is known, and is at most the agent's `failover.max_lag`.

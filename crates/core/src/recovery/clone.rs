@@ -24,6 +24,9 @@ pub(crate) struct Attempt {
     donor: String,
     /// When the attempt was first requested.
     pub(crate) asked: Moment,
+    /// When it was last requested. The comparison that precedes a first attempt can take hours, and the request is
+    /// repeated until that has ended.
+    pub(crate) last_asked: Moment,
 }
 
 /// The [`Attempt::number`] with which each operation begins.
@@ -51,7 +54,7 @@ pub(crate) fn is_starting(ctx: &Context<'_>, last: Option<&Attempt>) -> bool {
     }
 
     let result = ctx.attempts(MysqlKind::Clone).since(attempt.asked).result();
-    result.is_none() && ctx.now.since(attempt.asked) < START_TIMEOUT
+    result.is_none() && ctx.now.since(attempt.last_asked) < START_TIMEOUT
 }
 
 /// Starts the first attempt of `operation`. If that was refused, an operator's request ends, and any other clone is
@@ -134,7 +137,12 @@ pub(crate) fn record_attempt(
             number,
             donor: donor.name.clone(),
             asked: ctx.now,
+            last_asked: ctx.now,
         });
+    } else if let Some(attempt) = last
+        && ctx.view.server.clone_record.is_none()
+    {
+        attempt.last_asked = ctx.now;
     }
 }
 

@@ -168,6 +168,8 @@ mod tests {
         Topology {
             link: None,
             verification: Default::default(),
+            comparison: None,
+            accepted_rows: Default::default(),
             unverified: None,
             format: 1,
             cluster: "c".into(),

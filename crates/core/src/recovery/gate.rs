@@ -4,8 +4,10 @@
 //! anything that exists nowhere else? `--allow-data-loss` overrides the last two.
 //!
 //! The evidence comes from the cluster's records ([`plan`]) and from the servers ([`Inspection`]). The subcommands ask
-//! first, so that a refusal changes nothing. The agent asks again before each attempt.
+//! first, so that a refusal changes nothing. The agent asks again before each attempt. Before the first, it also
+//! compares the [`UnprovenRows`] with the primary's, and saves those that differ.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use super::layout::Mismatch;
@@ -13,9 +15,9 @@ use crate::message::describe_errant;
 use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::records::{AgentRecord, ServerRecord, Topology};
-use crate::model::rejoin::{ClonePlan, Loss, Recipient, TableName};
+use crate::model::rejoin::{ClonePlan, Loss, Recipient, TableName, UnprovenRows};
 use crate::model::snapshot::ClusterSnapshot;
-use crate::verification::{self, unverified};
+use crate::verification::{self, DataState, unverified};
 
 /// The server that a clone copies.
 pub struct Donor {
@@ -136,7 +138,18 @@ pub fn plan(snapshot: &ClusterSnapshot, topology: &Topology, name: &str, donor: 
     } else {
         Recipient::Unmanaged
     };
+    plan.unproven = unproven_rows(snapshot, topology, name);
     plan
+}
+
+/// Returns the rows of the member `name` that no comparison has found on the primary.
+fn unproven_rows(snapshot: &ClusterSnapshot, topology: &Topology, name: &str) -> UnprovenRows {
+    // A comparison leaves out what the filters exclude.
+    if DataState::of(snapshot, topology, name).may_be_erased() && topology.filters.is_empty() {
+        UnprovenRows::Of(topology.accepted_rows.clone())
+    } else {
+        UnprovenRows::All
+    }
 }
 
 /// Like [`plan`], for a recipient that has nothing left to lose.
@@ -159,6 +172,7 @@ pub(crate) fn plan_for_discarded(topology: &Topology, name: &str, donor: &Donor)
         recipient: Recipient::Discarded,
         primary: primary.map_or(&donor.address, |primary| &primary.address).clone(),
         losses,
+        unproven: UnprovenRows::Of(BTreeSet::new()),
         allow_data_loss: false,
     }
 }
@@ -197,6 +211,7 @@ pub fn plan_to_discard(
         },
         primary: source.to_owned(),
         losses,
+        unproven: UnprovenRows::Of(BTreeSet::new()),
         allow_data_loss: false,
     }
 }
@@ -372,6 +387,7 @@ fn describe_loss(loss: &Loss) -> String {
         ),
         Loss::UnloggedWrites { member } => format!("{member} may have writes that never reached the present primary"),
         Loss::Unknown { member } => format!("{member} cannot be examined"),
+        Loss::Uncompared { member, why } => format!("{member} may have the only copy of rows: {}", why.text()),
     }
 }
 
@@ -381,7 +397,9 @@ fn describe_loss_with_hints(loss: &Loss) -> Message {
         Loss::NotCopied(tables) => with_conversion_hints(message, tables),
         Loss::DonorIncomplete { .. } => message.with_hint("name another donor with --from"),
         Loss::LastCopy { member, objects } => message.with_hint(dump_hint(member, &dump_arguments(objects))),
-        Loss::UnsavedTransactions { member, .. } => message.with_hint(dump_hint(member, ALL_DATABASES)),
+        Loss::UnsavedTransactions { member, .. } | Loss::Uncompared { member, .. } => {
+            message.with_hint(dump_hint(member, ALL_DATABASES))
+        }
         Loss::UnloggedWrites { member } => {
             let save_all = dump_hint(member, ALL_DATABASES);
             message
@@ -390,6 +408,15 @@ fn describe_loss_with_hints(loss: &Loss) -> Message {
         }
         Loss::Unknown { member } => message.with_hint(format!("start MySQL and the agent on {member}")),
     }
+}
+
+/// Describes the refusal of a clone because the [`UnprovenRows`] of `member` could not be compared or saved.
+pub fn unsaved_rows(member: &str, why: Message) -> Message {
+    let refusal = Refusal::WouldLose(vec![Loss::Uncompared {
+        member: member.to_owned(),
+        why,
+    }]);
+    refusal.message()
 }
 
 const ALL_DATABASES: &str = "--all-databases";
@@ -404,6 +431,7 @@ fn dump_arguments(objects: &[String]) -> String {
     let is_plain = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     let mut schemas = Vec::new();
     for object in objects {
+        let object = object.trim_end_matches(verification::IN_MEMORY);
         let (schema, table) = object.split_once('.').unwrap_or((object, ""));
         if !is_plain(schema) || !is_plain(table) {
             return ALL_DATABASES.to_owned();

@@ -46,7 +46,7 @@ use crate::model::rejoin::{CloneParams, ClonePlan, CloneRecord, CloneState, Poli
 use crate::model::server::{Examined, Server};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::records::topology;
-use crate::verification::{self, unverified};
+use crate::verification;
 
 /// Maximum replication lag of a clone donor, in milliseconds.
 const DONOR_LAG_MS: u64 = 30_000;
@@ -443,8 +443,7 @@ fn seed_donor(ctx: &Context<'_>, avoid: Option<&str>) -> Option<Donor> {
 /// Orders the possible donors, best first. Each field outranks those after it, and `false` is better than `true`.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct DonorRank {
-    wrong_data: verification::Weight,
-    is_unverified: bool,
+    data: verification::Rank,
     is_avoided: bool,
     /// It is not this server's `replica.source`.
     is_not_our_source: bool,
@@ -459,8 +458,7 @@ impl DonorRank {
     fn of(ctx: &Context<'_>, topology: &Topology, agent: &AgentRecord, avoid: Option<&str>) -> Self {
         let name = &agent.name;
         Self {
-            wrong_data: verification::weight(topology, name),
-            is_unverified: unverified::reason(topology, name).is_some(),
+            data: verification::rank(topology, name),
             is_avoided: avoid == Some(name.as_str()),
             is_not_our_source: ctx.view.config.replica_source.as_ref() != Some(name),
             is_non_sync: agent.non_sync,
@@ -494,8 +492,8 @@ fn check_donor<'a>(ctx: &Context<'a>, topology: &Topology, name: &str) -> Result
     if let Some(why) = problems::accounts_replaced_by_dump(agent) {
         return Err(why.clone());
     }
-    // A clone would inherit the gap but not the record of it. The last writer's data is authoritative.
-    if problems::lacks_data(agent) && topology.last_writer.as_deref() != Some(name) {
+    let is_last_writer = topology.last_writer.as_deref() == Some(name);
+    if !ctx.data_state(name).may_donate(is_last_writer) {
         return Err("data may be missing because of a replication filter or a reboot during a catch-up".into());
     }
 

@@ -74,6 +74,8 @@ pub fn agent_record(
             .map(|left| left.as_secs()),
         standby_grace_end: decision.and_then(|decision| decision.standby_grace_end.clone()),
         lifecycle: server.lifecycle.clone(),
+        comparison: server.comparison.clone(),
+        saved_rows: server.saved_rows.clone(),
     }
 }
 

@@ -9,6 +9,7 @@ use crate::message::plural;
 use crate::model::message::Message;
 use crate::model::records::{Durability, DurabilityMode, HistoryRecord, ServerRecord, SourceRecord};
 use crate::readiness::Forecast;
+use crate::verification::DataState;
 
 /// Everything that the page shows. It is served as JSON at `/ui/state`.
 #[derive(Debug, Serialize)]
@@ -183,7 +184,7 @@ fn failover_tile(forecast: &Forecast) -> Tile {
     }
 }
 
-/// Returns the tile with the results of `verify`.
+/// Returns the tile with the state of the members' data.
 fn data_tile(members: &[MemberStatus]) -> Tile {
     let tile = |level, value| Tile {
         title: "Data",
@@ -192,6 +193,7 @@ fn data_tile(members: &[MemberStatus]) -> Tile {
         details: display::verified(members)
             .iter()
             .map(|when| format!("last verified: {when}"))
+            .chain(display::comparisons(members))
             .collect(),
     };
 
@@ -202,7 +204,7 @@ fn data_tile(members: &[MemberStatus]) -> Tile {
         .collect();
     if !differing.is_empty() {
         tile(Level::Problem, format!("differs on {}", differing.join(", ")))
-    } else if members.iter().all(|member| member.verified_at.is_some()) {
+    } else if members.iter().all(|member| member.data == DataState::Verified) {
         tile(Level::Good, "equal".to_owned())
     } else {
         tile(Level::Normal, "not verified".to_owned())

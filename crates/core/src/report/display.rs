@@ -1,14 +1,14 @@
 //! The wording that `status`, `history` and the dashboard share. Each adds only its own layout.
 
-use std::collections::BTreeMap;
-
 use serde::Serialize;
+use std::collections::BTreeMap;
 
 use super::status::{LinkStatus, MemberStatus, Status};
 use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{HistoryRecord, MemberState, Phases};
 use crate::readiness::Forecast;
+use crate::verification::DataState;
 
 /// How a fact is highlighted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -126,7 +126,7 @@ fn sync_cell(member: &MemberStatus) -> &'static str {
     }
 }
 
-/// Says when `verify` last compared the members' data, such as `db1, db2 at 2026-11-30T10:00:00.000Z`.
+/// Says when the members' data was last compared, such as `db1, db2 at 2026-11-30T10:00:00.000Z`.
 pub fn verified(members: &[MemberStatus]) -> Vec<String> {
     let mut names_by_time = BTreeMap::<Option<&str>, Vec<&str>>::new();
     for member in members {
@@ -142,6 +142,24 @@ pub fn verified(members: &[MemberStatus]) -> Vec<String> {
             Some(at) => format!("{names} at {at}"),
             None => format!("{names} never"),
         });
+    }
+    lines
+}
+
+/// Names the members whose data is not verified, each with its state, such as `db3 missing rows`.
+pub fn unverified(members: &[MemberStatus]) -> Vec<String> {
+    let unverified = members.iter().filter(|member| member.data != DataState::Verified);
+    let describe = |member: &MemberStatus| format!("{} {}", member.name, member.data.code().replace('_', " "));
+    unverified.map(describe).collect()
+}
+
+/// Describes the progress of each comparison that an agent is running.
+pub fn comparisons(members: &[MemberStatus]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for member in members {
+        if let Some(report) = member.comparison().filter(|report| report.is_running) {
+            lines.push(format!("{} is comparing data: {}", member.name, report.detail));
+        }
     }
     lines
 }

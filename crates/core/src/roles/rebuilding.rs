@@ -94,7 +94,8 @@ fn phase_before_start<'a>(ctx: &Context<'a>, last: Option<&Attempt>, record: &Cl
     };
 
     // The clone may have started after the last probe. A restarted mysqld would report it.
-    let may_still_appear = progress.incarnation == record.incarnation && ctx.now.since(attempt.asked) < START_TIMEOUT;
+    let may_still_appear =
+        progress.incarnation == record.incarnation && ctx.now.since(attempt.last_asked) < START_TIMEOUT;
     match ctx.attempts(MysqlKind::Clone).since(attempt.asked).result() {
         Some(Err(failure)) => Phase::Broken(failure.why.clone()),
         Some(Ok(_)) if may_still_appear => Phase::Unknown,

@@ -18,7 +18,7 @@ use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, IneligibleKind, MemberState, Topology};
 use crate::model::snapshot::Versioned;
 use crate::model::unverified::{Unverified, UpstreamDefect};
-use crate::verification::{self, unverified};
+use crate::verification::{self, conflicts, unverified};
 
 /// Returns why the standby's data may not be the source's: a member was found to differ, or the data of the standby
 /// leader is unverified. `None` if neither applies, or if the cluster is not a standby.
@@ -29,6 +29,10 @@ pub fn unverified_data(topology: &Topology, leader: &str) -> Option<Message> {
         if let Some(difference) = verification::finding(topology, name) {
             return Some(difference.context(name));
         }
+    }
+
+    if let Some(conflict) = conflicts::finding(topology, leader) {
+        return Some(conflict.context(leader));
     }
 
     let why = unverified::reason(topology, leader)?;

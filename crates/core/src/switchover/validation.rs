@@ -5,13 +5,15 @@ use std::time::Duration;
 use super::state::{ActiveSwitchover, Phase, Request, Switchover};
 use crate::context::Context;
 use crate::decision::Outcome;
+use crate::eligibility::candidates::Overrides;
+use crate::eligibility::ranking::{self, Occasion};
 use crate::eligibility::{candidates, non_sync};
 use crate::hooks::pre_demote;
 use crate::message::describe_errant;
 use crate::model::action::Purpose;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
-use crate::model::records::{AgentRecord, Freshness, Mode, Progress, Role, Topology};
+use crate::model::records::{AgentRecord, Freshness, Progress, Role, Topology};
 use crate::model::server::Health;
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
@@ -107,7 +109,7 @@ fn check(request: Request<'_>, switchover: &ActiveSwitchover) -> Result<(), Obje
 
     check_writable(ctx, switchover)?;
     if !record.site
-        && let Some(obstacle) = obstacle(ctx, &request.topology.record, &record.to, record.allow_newer)
+        && let Some(obstacle) = obstacle(ctx, &request.topology.record, &record.to, Overrides::of(record))
     {
         return Err(obstacle.into());
     }
@@ -340,8 +342,8 @@ pub struct Obstacle {
 }
 
 /// Returns why `to` cannot take over now. Also used by `promote --dry-run`.
-pub fn obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, allow_newer: bool) -> Option<Obstacle> {
-    if let Some(why) = permanent_obstacle(ctx, topology, to, allow_newer) {
+pub fn obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, overrides: Overrides) -> Option<Obstacle> {
+    if let Some(why) = permanent_obstacle(ctx, topology, to, overrides) {
         return Some(Obstacle { why, transient: false });
     }
     if let Some(obstacle) = unclassified_errant(ctx, to) {
@@ -361,15 +363,19 @@ fn unclassified_errant(ctx: &Context<'_>, to: &str) -> Option<Obstacle> {
 }
 
 /// Returns an obstacle that waiting will not resolve.
-fn permanent_obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, allow_newer: bool) -> Option<Message> {
+fn permanent_obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, overrides: Overrides) -> Option<Message> {
     if topology.primary.as_deref() == Some(to) {
         return Some(format!("{to} is already the {}", topology.title()).into());
     }
-    if let Some(why) = candidates::why_not_promotable(&ctx.view.snapshot, topology, to, allow_newer) {
+    if let Some(why) = candidates::why_not_promotable(&ctx.view.snapshot, topology, to, overrides) {
         return Some(why);
     }
-    if let Some(why) = candidates::yields_for_data(&ctx.view.snapshot, topology, to, Mode::Manual) {
-        return Some(why);
+    // An operator may name a target that is merely suspected, or runs an older series.
+    if let Some(outranked) = ranking::outranked(&ctx.view.snapshot, topology, to, Occasion::Promote)
+        && outranked.has_worse_data
+        && !overrides.allow_data_loss
+    {
+        return Some(outranked.why);
     }
 
     let server = ctx.server_of(to)?;

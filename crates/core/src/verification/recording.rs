@@ -17,7 +17,7 @@ const OTHER_TABLES: &str = "(others)";
 const OTHER_DEFINITIONS: &str = "(other definitions)";
 
 /// Returns whether `object` is one of the names that stand for all objects beyond [`MAX_OBJECTS`].
-pub(super) fn is_overflow(object: &str) -> bool {
+pub fn is_overflow(object: &str) -> bool {
     object == OTHER_TABLES || object == OTHER_DEFINITIONS
 }
 
@@ -40,11 +40,7 @@ impl Compared<'_> {
 
     /// Returns whether `object` was compared in full. Only a complete comparison covers the overflow entries.
     fn covers(&self, object: &str) -> bool {
-        if is_overflow(object) {
-            self.is_complete
-        } else {
-            (self.covers)(object)
-        }
+        (self.covers)(object) && (self.is_complete || !is_overflow(object))
     }
 }
 
@@ -100,8 +96,11 @@ pub fn recorded(topology: &Topology, results: &BTreeMap<&str, Compared<'_>>, at:
 
 /// Notes in a member's record that all its data was compared `at` that time.
 fn mark_verified(record: &mut Verification, at: &Wall) {
-    record.at = Some(at.clone());
+    // A long automatic comparison can end after a later manual one.
+    record.at = record.at.take().max(Some(at.clone()));
     record.may_have_unlogged_writes = false;
+    record.conflict.take_if(|conflict| conflict.at < *at);
+    record.failed_at.take_if(|failed_at| *failed_at < *at);
 }
 
 /// Replaces what a member's record says about the compared objects with the new `result`.
@@ -248,6 +247,8 @@ pub(crate) fn cloned(topology: &Topology, clone: &CompletedClone<'_>) -> Option<
     {
         primary.copied_at = Some(clone.began.clone());
         primary.may_have_unlogged_writes = false;
+        primary.conflict = None;
+        primary.failed_at = None;
     }
 
     let donor = match entry(&mut next, clone.donor, &source) {

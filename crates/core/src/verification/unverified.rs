@@ -1,7 +1,7 @@
 //! Data that may differ although the GTIDs are equal (`docs/guides/verify.md#unverified-data`).
 //!
 //! A suspicion records its reason, and voids what was known before it. A member then counts as unverified until
-//! `verify` has compared it, or it is a clone of one that counts. This changes what we report, and never a role.
+//! it has been compared, or it is a clone of one that counts. That lowers its rank, but blocks no failover.
 
 use super::members::{entry, head, of};
 use crate::model::message::Message;
@@ -10,9 +10,27 @@ use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::Wall;
 use crate::model::unverified::Unverified;
 
+/// The hint for every suspicion.
+pub(super) const HINT: &str = "wait for the automatic comparison, or run 'mysql-ha-agent verify'";
+
 /// Returns when a member was last compared with the reference, or copied from it.
 pub(super) fn known_at(record: &Verification) -> Option<&Wall> {
     record.at.as_ref().max(record.copied_at.as_ref())
+}
+
+/// Returns whether a member was compared or cloned after the last event that could have changed its data unnoticed.
+pub(super) fn is_settled(topology: &Topology, name: &str) -> bool {
+    of(topology, name)
+        .is_some_and(|record| known_at(record).is_some() && record.conflict.is_none() && record.failed_at.is_none())
+}
+
+/// Records that the primary `name` has lost its role `at` that time, without a switchover.
+pub(crate) fn mark_failed(topology: &mut Topology, name: &str, at: &Wall) {
+    if topology.standby().is_none()
+        && let Some(record) = topology.verification.get_mut(name)
+    {
+        record.failed_at = Some(at.clone());
+    }
 }
 
 /// Returns whether a member has a complete comparison or a clone on record that no suspicion has invalidated.
@@ -57,11 +75,11 @@ pub fn finding(snapshot: &ClusterSnapshot) -> Option<Message> {
     let first = names.first()?;
     let why = reason(topology, first)?;
     let problem = format!("the data on {} is unverified, because {why}", names.join(", "));
-    Some(Message::new(problem).with_hint("run 'mysql-ha-agent verify' once that session has ended"))
+    Some(Message::new(problem).with_hint(format!("once that session has ended, {HINT}")))
 }
 
 /// Returns whether a member reports that it replicates with a `SOURCE_DELAY`.
-fn is_delayed(snapshot: &ClusterSnapshot, name: &str) -> bool {
+pub(super) fn is_delayed(snapshot: &ClusterSnapshot, name: &str) -> bool {
     let Some(server) = snapshot.agents.get(name).and_then(|agent| agent.record.server.as_ref()) else {
         return false;
     };
@@ -103,6 +121,12 @@ fn forget_verifications(topology: &mut Topology, cutoff: Option<&Wall>) {
         record.at.take_if(|time| is_outdated(time));
         record.copied_at.take_if(|time| is_outdated(time));
     }
+
+    if let Some(pass) = &mut topology.comparison
+        && is_outdated(&pass.began)
+    {
+        pass.servers.clear();
+    }
 }
 
 /// Returns `topology` after a sign that `name`, as the primary, wrote without logging `at` that time. `None` if nothing
@@ -116,7 +140,8 @@ pub(crate) fn after_unlogged_write(topology: &Topology, name: &str, at: &Wall) -
     }
 
     // A former primary and its successor must not keep replacing each other's reason.
-    if topology.unverified.is_some() && next.verification == topology.verification {
+    let is_unchanged = next.verification == topology.verification && next.comparison == topology.comparison;
+    if topology.unverified.is_some() && is_unchanged {
         return None;
     }
     Some(next)
@@ -139,17 +164,18 @@ fn has_unverified_primary(topology: &Topology) -> bool {
     topology.unverified.is_some() && topology.writer().is_some_and(|primary| !is_verified(topology, primary))
 }
 
-/// Prepares to record a comparison with the primary, or a clone of it. If an unverified member has been promoted, the
-/// others were verified against its predecessor. They then become unverified, and may have writes that it lacks.
+/// Prepares to record a comparison with the primary, or a clone of it. If a member that is suspected or was never
+/// compared has been promoted, the others were verified against its predecessor. That no longer counts. After unlogged
+/// writes, they may also have rows that it lacks.
 pub(super) fn make_primary_the_reference(topology: &mut Topology) {
-    if !has_unverified_primary(topology) {
+    if topology.writer().is_none_or(|primary| is_settled(topology, primary)) {
         return;
     }
 
+    let follows_unlogged_writes = has_unverified_primary(topology);
     for record in topology.verification.values_mut() {
-        if known_at(record).is_some() {
-            record.may_have_unlogged_writes = true;
-        }
+        record.may_have_unlogged_writes |= follows_unlogged_writes && known_at(record).is_some();
+        record.at = None;
+        record.copied_at = None;
     }
-    forget_verifications(topology, None);
 }

@@ -255,7 +255,7 @@ fn a_reboot_with_relaxed_flushing_disqualifies_the_server() {
         (decision.outcome.reason, names(&decision)),
         (Reason::NotTrusted, vec![])
     );
-    assert_eq!(decision.ineligible[0].kind, IneligibleKind::Filters);
+    assert_eq!(decision.ineligible[0].kind, IneligibleKind::MissingData);
     assert!(decision.lacks_rows);
     assert!(names(&handed_over("db2").with(relax).with(reboot).step()).is_empty());
 

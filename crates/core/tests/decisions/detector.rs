@@ -78,9 +78,18 @@ fn an_applier_backlog_postpones_the_fence() {
 
 #[test]
 fn the_stall_itself_does_not_count_against_max_lag() {
-    let world = || failed_for(40).with(|w| w.topology().durability.mode = DurabilityMode::Async);
-    assert!(fences(with_backlog(world(), 41, true)));
-    assert!(!fences(with_backlog(world(), 70, true)));
+    let world = |watermark| {
+        failed_for(40).with(|w| {
+            w.topology().durability.mode = DurabilityMode::Async;
+            w.lease().watermark = gtids(watermark);
+        })
+    };
+    assert!(fences(with_backlog(world(101), 41, true)));
+    assert!(!fences(with_backlog(world(101), 70, true)));
+    assert!(
+        fences(with_backlog(world(100), 70, true)),
+        "the election accepts a replica that has the watermark"
+    );
 }
 
 #[test]

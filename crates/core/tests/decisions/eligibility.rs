@@ -8,6 +8,7 @@ use fixtures::world::{
 };
 use mysql_ha_core::context::Context;
 use mysql_ha_core::decision::Decision;
+use mysql_ha_core::eligibility::candidates::Overrides;
 use mysql_ha_core::eligibility::candidates::why_not_promotable;
 use mysql_ha_core::eligibility::filters;
 use mysql_ha_core::model::action::{Action, MysqlKind, Op, Path, Record};
@@ -138,7 +139,7 @@ const FILTERS: [Change; 2] = [
 
 #[test]
 fn ineligibility_is_reported_and_does_not_stop_replication() {
-    let filters = FILTERS.map(|change| (IneligibleKind::Filters, change, "rejoin --clone"));
+    let filters = FILTERS.map(|change| (IneligibleKind::MissingData, change, "rejoin --clone"));
     let disk_space: Problem = (IneligibleKind::DiskNearlyFull, little_disk_space, "/data");
     let login: Problem = (
         IneligibleKind::LoginRefused,
@@ -349,7 +350,7 @@ fn removed_filter_counts_until_the_data_is_replaced() {
     let reported = replica().with(add_filter).step().ineligible;
     assert_eq!(
         reported.iter().map(|ineligible| ineligible.kind).collect::<Vec<_>>(),
-        [IneligibleKind::Filters]
+        [IneligibleKind::MissingData]
     );
     for part in [
         "Replicate_Do_DB: app",
@@ -414,7 +415,7 @@ fn binlog_filters_shared_by_all_members_are_accepted() {
 
 fn filters(world: &mut World, name: &str) {
     world.agent(name).ineligible = vec![Ineligibility {
-        kind: IneligibleKind::Filters,
+        kind: IneligibleKind::MissingData,
         why: "filters".into(),
     }];
 }
@@ -589,8 +590,15 @@ fn newer_version_leads_only_with_allow_newer() {
             now: world.now,
         };
         let record = ctx.topology().unwrap().record.clone();
-        let switch = obstacle(&ctx, &record, "db2", allow).map(|against| against.why);
-        (switch, why_not_promotable(&world.view.snapshot, &record, "db2", allow))
+        let overrides = Overrides {
+            allow_newer: allow,
+            ..Overrides::default()
+        };
+        let switch = obstacle(&ctx, &record, "db2", overrides).map(|against| against.why);
+        (
+            switch,
+            why_not_promotable(&world.view.snapshot, &record, "db2", overrides),
+        )
     };
     let (switch, election) = against(&world, false);
     for why in [switch.unwrap(), election.unwrap()] {
@@ -635,7 +643,7 @@ fn server_with_a_different_uuid_is_not_the_member() {
     let Node::Present(topology) = &world.view.snapshot.topology else {
         panic!()
     };
-    let why = why_not_promotable(&world.view.snapshot, &topology.record, "db2", false)
+    let why = why_not_promotable(&world.view.snapshot, &topology.record, "db2", Overrides::default())
         .unwrap()
         .to_string();
     assert!(
@@ -737,8 +745,8 @@ fn readiness_finds_automatic_candidates() {
     assert!(
         detail_after(late)
             .to_string()
-            .starts_with("db3 would be promoted automatically"),
-        "{}",
+            .starts_with("db2 or db3 would be promoted automatically"),
+        "the leader catches up before its lag is judged: {}",
         detail_after(late)
     );
 }
@@ -782,6 +790,7 @@ fn readiness_uses_the_limits_of_the_candidates() {
     );
     let ready = |max_lag_ms| {
         let mut world = limited([0, 0], max_lag_ms);
+        world.lease().watermark = gtids(10);
         world.topology().durability.mode = DurabilityMode::Async;
         forecast(
             &Context {

@@ -173,7 +173,7 @@ const DISQUALIFICATIONS: [(Change, bool); 9] = [
         |w| db8(w).server.as_mut().unwrap().filters = vec!["REPLICATE_IGNORE_DB=app".into()],
         true,
     ),
-    (|w| report(db8(w), IneligibleKind::Filters), true),
+    (|w| report(db8(w), IneligibleKind::MissingData), true),
     (|w| report(db8(w), IneligibleKind::BinaryLog), true),
     (|w| verify(source_topology(w), &["db8"], "app.t", true), true),
     (
@@ -248,7 +248,7 @@ fn the_standby_does_not_wait_for_replicas_that_can_never_serve_it() {
     let mut world = fed();
     for name in ["db8", "db9"] {
         let agent = &mut source(&mut world).agents.get_mut(name).unwrap().record;
-        report(agent, IneligibleKind::Filters);
+        report(agent, IneligibleKind::MissingData);
     }
     assert_eq!(next_feeder(&mut world), Some(address("db7")));
 }
@@ -294,7 +294,7 @@ fn a_feeders_defect_outlasts_its_repair_until_verify_has_passed() {
 
 #[test]
 fn verify_proves_nothing_while_a_defective_server_still_feeds() {
-    let mut world = fed().with(|w| report(db8(w), IneligibleKind::Filters)).with(settle);
+    let mut world = fed().with(|w| report(db8(w), IneligibleKind::MissingData)).with(settle);
     verify(world.topology(), &["db1"], "", true);
     assert!(obstacle(&mut world).contains("verify"));
 }
@@ -305,7 +305,7 @@ fn a_former_feeder_counts_until_it_has_reported_since() {
         let mut world = fed().with(|w| connect(w, "db9"));
         source(&mut world).agents.get_mut("db8").unwrap().first_seen = NOW - age;
         assert_eq!(obstacle(&mut world), "");
-        report(db8(&mut world), IneligibleKind::Filters);
+        report(db8(&mut world), IneligibleKind::MissingData);
         assert_eq!(obstacle(&mut world).contains("verify"), taints);
     }
 }
@@ -318,7 +318,7 @@ fn a_new_report_of_an_old_reading_does_not_clear_a_former_feeder() {
         db8(&mut world).server.as_mut().unwrap().reading_age_ms = age_ms;
         assert_eq!(obstacle(&mut world), "");
 
-        report(db8(&mut world), IneligibleKind::Filters);
+        report(db8(&mut world), IneligibleKind::MissingData);
         assert_eq!(obstacle(&mut world).contains("verify"), taints, "{age_ms:?} ms");
     }
 }
@@ -569,7 +569,7 @@ fn replicating_with_a_server_id_of_the_source_makes_the_data_unverified() {
 #[test]
 fn a_former_leader_has_fed_the_other_members() {
     let mut world = fed().with(|w| w.topology().link.as_mut().unwrap().upstreams.extend([uuid("db2")]));
-    world.agent("db2").ineligible = vec![Ineligibility::new(IneligibleKind::Filters, "why")];
+    world.agent("db2").ineligible = vec![Ineligibility::new(IneligibleKind::MissingData, "why")];
     let why = obstacle(&mut world);
     assert!(why.contains("db2") && why.contains("verify"), "{why}");
 }

@@ -261,7 +261,7 @@ fn cascade_leaves_an_unsound_source_at_once() {
     let faults: [&dyn Fn(&mut World); 8] = [
         &source_is_down,
         &cycle,
-        &has(IneligibleKind::Filters),
+        &has(IneligibleKind::MissingData),
         &has(IneligibleKind::BinaryLog),
         &has(IneligibleKind::SourceDelay),
         &|w| {

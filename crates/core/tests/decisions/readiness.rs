@@ -250,7 +250,9 @@ fn an_older_series_than_the_primary_is_a_last_resort() {
 
 #[test]
 fn transactions_on_a_voter_that_cannot_lead_are_not_lost() {
-    let mut world = primary().with(|w| w.topology().durability.mode = DurabilityMode::Async);
+    let mut world = primary()
+        .with(World::verify_all)
+        .with(|w| w.topology().durability.mode = DurabilityMode::Async);
     world.agent("db1").executed = gtids(12);
     world.agent("db3").retrieved = gtids(12);
     world.view.snapshot.agents.get_mut("db3").unwrap().record.priority = 0;
@@ -359,7 +361,7 @@ fn promote_picks_the_member_that_would_vote_first() {
 
 #[test]
 fn forecast_names_the_candidates_whose_hook_can_veto() {
-    let mut world = primary();
+    let mut world = primary().with(World::verify_all);
     for (name, ending) in [
         ("db1", "would be lost"),
         ("db3", "hooks.pre_promote can veto the promotion of db3"),

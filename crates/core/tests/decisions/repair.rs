@@ -60,7 +60,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         case(
             Rule::ReplicationBroken,
             "replication_broken",
-            "",
+            "Members",
             "its data differ: nothing is skipped",
             ran().with(|w| applier_error(w, code)),
         );

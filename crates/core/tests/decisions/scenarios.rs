@@ -1931,8 +1931,8 @@ fn replicas(case: Add<'_>) {
     case(
         Rule::ReplicationBroken,
         "replication_broken",
-        "",
-        "the applier has an error",
+        "Members",
+        "the applier has an error, which makes its data suspected",
         replica().with(|w| {
             w.channel().sql_running = false;
             w.channel().sql_error = "duplicate key".into();

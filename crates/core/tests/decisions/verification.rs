@@ -1,17 +1,23 @@
-//! What follows from the findings of `verify`.
+//! What follows from what is known about the members' data.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use fixtures::reports::best_candidate;
-use fixtures::world::{NOW, World, primary, uuid, vacant};
+use fixtures::world::{NOW, World, primary, replica, request, seen, uuid, vacant, voted};
+use mysql_ha_core::admin::promote::{Options, failover_target, switchover_target};
 use mysql_ha_core::context::Context;
-use mysql_ha_core::model::records::{CloneOrigin, Ineligibility, IneligibleKind, MemberState, Mode, Stance, Topology};
-use mysql_ha_core::model::rejoin::Recipient;
+use mysql_ha_core::model::records::{
+    CloneOrigin, Conflict, Ineligibility, IneligibleKind, MemberState, Mode, Progress, Stance, SwitchoverRequest,
+    Topology,
+};
+use mysql_ha_core::model::rejoin::{Recipient, UnprovenRows};
+use mysql_ha_core::model::snapshot::Node;
 use mysql_ha_core::model::time::Wall;
 use mysql_ha_core::readiness::forecast;
 use mysql_ha_core::recovery::gate::{self, Donor, Inspection};
-use mysql_ha_core::verification::{Compared, Deviation, Kind, differs, finding, of, recorded};
+use mysql_ha_core::verification::schedule::{self, Work};
+use mysql_ha_core::verification::{Compared, DataState, Deviation, Kind, differs, finding, of, recorded};
 
 use super::details::next_topology;
 use super::eligibility::vote;
@@ -150,14 +156,26 @@ fn a_replica_that_differs_loses_its_reads_only_to_another_replica() {
     assert_eq!(next_topology(&world.step()).members["db2"].state, MemberState::Read);
 }
 
+/// Returns the priority with which db2 votes.
+fn own_priority(mut world: World) -> u32 {
+    world.now = NOW + Duration::from_secs(1);
+    world.view.server.facts.as_mut().unwrap().1 = world.now;
+    vote(&world.step()).unwrap().priority
+}
+
+/// Records findings in a cluster that has lost its primary since.
+fn found_earlier(world: &mut World, differences: &[(&str, &str, Kind)]) {
+    let topology = world.topology();
+    topology.primary = topology.last_writer.clone();
+    found(topology, differences);
+    topology.primary = None;
+}
+
 #[test]
 fn a_replica_that_differs_leads_only_as_a_last_resort() {
     let priority = |change: fn(&mut World)| {
-        let mut world = vacant().with(change);
-        compare(world.topology(), "", &[("db2", Some("a"))]);
-        world.now = NOW + Duration::from_secs(1);
-        world.view.server.facts.as_mut().unwrap().1 = world.now;
-        vote(&world.step()).unwrap().priority
+        let world = vacant().with(|w| found_earlier(w, &[("db2", "app.t", Kind::ExtraRows)]));
+        own_priority(world.with(change))
     };
     assert_eq!(priority(|_| {}), 0);
     assert_eq!(
@@ -170,36 +188,199 @@ fn a_replica_that_differs_leads_only_as_a_last_resort() {
     );
     assert_eq!(priority(|w| w.agent("db3").healthy = false), 100);
     assert_eq!(priority(|w| w.publishes_stance("db3", Stance::Abstains)), 100);
-    assert_eq!(priority(|w| compare(w.topology(), "", &[("db3", Some("b"))])), 100);
+    let both = |w: &mut World| {
+        found_earlier(
+            w,
+            &[("db2", "app.t", Kind::ExtraRows), ("db3", "app.u", Kind::ExtraRows)],
+        )
+    };
+    assert_eq!(priority(both), 100);
 }
 
 #[test]
-fn the_forecast_does_not_vouch_for_a_successor_that_differs() {
-    let text = |db3| {
-        let mut world = primary();
-        compare(world.topology(), "", &[("db2", Some("a")), ("db3", db3)]);
-        let forecast = forecast(
-            &Context {
-                view: &world.view,
-                now: world.now,
-            },
-            None,
-        );
-        assert_eq!(
-            (forecast.ready, forecast.would_be_lost),
-            (true, db3.is_none().then_some(0))
-        );
-        forecast.text
+fn a_replica_that_lacks_rows_leads_only_with_the_override() {
+    for kind in [Kind::MissingRows, Kind::ChangedRows] {
+        let both = [("db2", "app.t", kind), ("db3", "app.t", kind)];
+        let lost = || vacant().with(|w| found_earlier(w, &both));
+        assert_eq!(own_priority(lost()), 0, "{kind:?}");
+
+        for force in [false, true] {
+            let requested = SwitchoverRequest {
+                after_loss: true,
+                force,
+                ..request(Progress::Requested)
+            };
+            let world = lost().with(|w| w.view.snapshot.switchover = Node::Present(seen(requested, 0, Duration::ZERO)));
+            assert_eq!(own_priority(world) > 0, force, "{kind:?}");
+
+            for target in [None, Some("db2")] {
+                let options = Options {
+                    target,
+                    force,
+                    allow_newer: false,
+                };
+                let world = lost();
+                let chosen = failover_target(
+                    &context(&world),
+                    world.view.snapshot.topology.record().unwrap(),
+                    options,
+                );
+                assert_eq!(chosen.is_ok(), force, "{chosen:?}");
+
+                let world = primary().with(|w| found(w.topology(), &both));
+                let chosen = switchover_target(
+                    &context(&world),
+                    world.view.snapshot.topology.record().unwrap(),
+                    options,
+                );
+                assert_eq!(chosen.is_ok(), force, "{chosen:?}");
+            }
+        }
+    }
+
+    let volatile = ["db2", "db3"].map(|name| (name, "app.cache (in memory)", Kind::MissingRows));
+    assert_eq!(own_priority(vacant().with(|w| found_earlier(w, &volatile))), 100);
+}
+
+fn context(world: &World) -> Context<'_> {
+    Context {
+        view: &world.view,
+        now: world.now,
+    }
+}
+
+#[test]
+fn the_forecast_promises_only_what_was_compared() {
+    let after = |differences: &[(&str, &str, Kind)]| {
+        let world = primary().with(|w| found(w.topology(), differences));
+        let forecast = forecast(&context(&world), None);
+        (forecast.ready, forecast.would_be_lost, forecast.text.to_string())
     };
-    assert_eq!(
-        text(None).to_string(),
-        "db3 would be promoted automatically; no acknowledged writes would be lost"
-    );
+    let missing = |name| (name, "app.t", Kind::MissingRows);
+
+    let clean = "db3 would be promoted automatically; no acknowledged writes would be lost";
+    assert_eq!(after(&[missing("db2")]), (true, Some(0), clean.to_owned()));
+
+    let (ready, lost, text) = after(&[missing("db2"), ("db3", "app.u (definition)", Kind::Definition)]);
     assert!(
-        text(Some("b"))
-            .to_string()
-            .ends_with("that would lose db1's version of app.t, which differs on db2")
+        ready && lost.is_none() && text.ends_with("version of app.u (definition), which differs on db3"),
+        "{text}"
     );
+
+    let (ready, _, text) = after(&[missing("db2"), missing("db3")]);
+    assert!(
+        !ready && text.contains("run 'mysql-ha-agent rejoin --clone' on db2"),
+        "{text}"
+    );
+
+    let uncompared = forecast(&context(&primary()), None);
+    assert!(uncompared.ready && uncompared.would_be_lost.is_none(), "{uncompared:?}");
+}
+
+/// Returns `world` after db2's agent has found a conflict in the error log.
+fn after_conflict(mut world: World, at: &str) -> World {
+    world.view.server.conflict = Some(Conflict {
+        at: Wall(at.into()),
+        tables: ["app.t".to_owned()].into(),
+        ..Conflict::default()
+    });
+    *world.topology() = next_topology(&world.step());
+    world
+}
+
+#[test]
+fn a_conflict_lowers_the_rank_until_a_later_comparison() {
+    let mut world = after_conflict(replica().with(World::verify_all), "2029");
+    assert_eq!(context(&world).data_state("db2"), DataState::Suspected);
+    assert_eq!(world.step().outcome.actions, [], "it is recorded once");
+    assert!(forecast_text(&world).starts_with("db3 would be promoted"));
+
+    let records = world.topology().verification.clone();
+    let lost = || vacant().with(|w| w.topology().verification = records.clone());
+    assert_eq!(own_priority(lost()), 0);
+    assert_eq!(
+        own_priority(lost().with(|w| w.agent("db3").healthy = false)),
+        100,
+        "a suspicion blocks no failover"
+    );
+
+    found(world.topology(), &[]);
+    assert_eq!(context(&world).data_state("db2"), DataState::Verified);
+    assert_eq!(world.step().outcome.actions, []);
+
+    // This one came after the comparison had begun.
+    let mut world = after_conflict(world, "2031");
+    found(world.topology(), &[]);
+    assert_eq!(context(&world).data_state("db2"), DataState::Suspected);
+}
+
+#[test]
+fn a_primary_that_has_failed_is_compared_again() {
+    let mut world = voted().with(World::verify_all);
+    *world.topology() = next_topology(&world.step());
+    world.topology().primary = Some("db2".into());
+    let states = |world: &World| ["db1", "db2", "db3"].map(|name| context(world).data_state(name));
+    assert_eq!(
+        states(&world),
+        [DataState::Uncompared, DataState::Verified, DataState::Verified]
+    );
+
+    compare(world.topology(), "", &[("db1", None)]);
+    assert_eq!(states(&world), [DataState::Verified; 3]);
+}
+
+#[test]
+fn the_gate_compares_whatever_is_not_verified() {
+    let unproven = |mut world: World, name| {
+        let topology = world.topology().clone();
+        let donor = Donor::of(&world.view.snapshot.agents["db3"].record);
+        gate::plan(&world.view.snapshot, &topology, name, &donor).unproven
+    };
+    let verified = || replica().with(World::verify_all);
+
+    assert!(unproven(verified(), "db2").is_empty());
+    assert_eq!(unproven(replica(), "db2"), UnprovenRows::All);
+    assert_eq!(unproven(after_conflict(verified(), "2029"), "db2"), UnprovenRows::All);
+
+    let promoted = after_conflict(verified(), "2029").with(|w| w.topology().primary = Some("db2".into()));
+    assert_eq!(
+        unproven(promoted, "db1"),
+        UnprovenRows::All,
+        "the new primary may lack its rows"
+    );
+
+    let tables = BTreeSet::from(["app.local".to_owned()]);
+    let accepted = verified().with(|w| w.topology().accepted_rows = tables.clone());
+    assert_eq!(unproven(accepted, "db2"), UnprovenRows::Of(tables));
+}
+
+#[test]
+fn a_comparison_is_due_after_an_adoption_a_suspicion_and_the_interval() {
+    let work = |world: &World, outdated_before: &str| {
+        schedule::due(&world.view.snapshot, &Wall(outdated_before.into())).map(|due| due.work)
+    };
+    let compared = |differences: &[_]| primary().with(|w| found(w.topology(), differences));
+
+    assert_eq!(work(&primary(), "2020"), Some(Work::NewPass));
+    assert_eq!(work(&compared(&[]), "2020"), None);
+    assert_eq!(work(&compared(&[]), "2031"), Some(Work::NewPass));
+    assert_eq!(
+        work(&compared(&[("db2", "app.t", Kind::MissingRows)]), "2020"),
+        Some(Work::Recheck)
+    );
+    assert_eq!(work(&vacant(), "2020"), None);
+
+    let mut world = primary();
+    let members = ["db2".to_owned(), "db3".to_owned()];
+    world.topology().comparison = Some(schedule::new_pass(world.topology(), &members, Wall("2028".into())));
+    assert_eq!(work(&world, "2020"), Some(Work::RestOfPass));
+
+    let promoted = world.clone().with(|w| w.topology().primary = Some("db2".into()));
+    assert_eq!(work(&promoted, "2020"), Some(Work::RestOfPass));
+
+    world.view.server.unlogged_write_at = Some(Wall("2029".into()));
+    *world.topology() = next_topology(&world.step());
+    assert_eq!(work(&world, "2020"), Some(Work::NewPass));
 }
 
 /// Records a complete comparison of both replicas. Members with the same object and kind differ in the same way.

@@ -9,12 +9,14 @@ use std::time::Duration;
 
 use fixtures::rng::Rng;
 use mysql_ha_core::context::Context;
-use mysql_ha_core::model::records::{DurabilityMode, Mode};
+use mysql_ha_core::model::action::{Path, Record};
+use mysql_ha_core::model::records::{Conflict, DurabilityMode, Mode};
 use mysql_ha_core::model::server::Server;
 use mysql_ha_core::model::snapshot::{ClusterSnapshot, Session};
 use mysql_ha_core::model::time::{Moment, Wall};
 use mysql_ha_core::model::view::View;
 use mysql_ha_core::readiness::{self, Ages, Forecast};
+use mysql_ha_core::verification::{Compared, Deviation, Kind, recorded};
 
 use super::ensemble::{GRANTED, T};
 use super::non_sync::ReplicaKeys;
@@ -54,6 +56,17 @@ const IMPAIRMENTS: [Impairment; 8] = [
     Impairment::CutOffFromPrimary,
 ];
 
+/// What is known about a replica's rows. The order is that of preference.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Data {
+    Equal,
+    ExtraRows,
+    Conflict,
+    MissingRows,
+}
+
+const BAD_DATA: [Data; 3] = [Data::ExtraRows, Data::Conflict, Data::MissingRows];
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Failure {
     Mysqld,
@@ -83,6 +96,35 @@ impl World {
             }
             Impairment::CutOffFromPrimary => self.partition(self.primary().unwrap(), i),
         }
+    }
+
+    /// Records a comparison that has found `data` on host `i`, or a conflict since then.
+    fn record_data(&mut self, i: usize, data: Data) {
+        self.log(i, format!("--- {data:?}"));
+        let name = self.agents[i].config.name.clone();
+        let kind = match data {
+            Data::ExtraRows => Some(Kind::ExtraRows),
+            Data::MissingRows => Some(Kind::MissingRows),
+            Data::Equal | Data::Conflict => None,
+        };
+        let compared = Compared {
+            differences: kind
+                .map(|kind| ("app.t".to_owned(), Deviation { kind, id: i as u64 }))
+                .into_iter()
+                .collect(),
+            accepted: BTreeSet::new(),
+            covers: Box::new(|_| true),
+            is_complete: true,
+        };
+
+        let results = [(name.as_str(), compared)].into();
+        let mut next = recorded(self.topology().unwrap(), &results, &Wall("1".into()));
+        if data == Data::Conflict
+            && let Some(record) = next.verification.get_mut(&name)
+        {
+            record.conflict = Some(Conflict::default());
+        }
+        self.write(Path::Topology, Record::Topology(next.into()));
     }
 
     /// Runs until the sessions of dead agents have expired and `topology` has stopped changing.
@@ -207,7 +249,16 @@ fn random_run(w: &mut World, rng: &mut Rng) -> &'static str {
         w.recover();
     }
     let primary = w.primary().unwrap();
+    let mut lacking = Vec::new();
     for i in (0..w.plan.hosts).filter(|i| *i != primary) {
+        let data = if rng.percent(35) {
+            BAD_DATA[below(rng, BAD_DATA.len())]
+        } else {
+            Data::Equal
+        };
+        w.record_data(i, data);
+        lacking.extend((data == Data::MissingRows).then_some(i));
+
         if rng.percent(45) {
             w.impair(i, IMPAIRMENTS[below(rng, IMPAIRMENTS.len())]);
         }
@@ -215,11 +266,35 @@ fn random_run(w: &mut World, rng: &mut Rng) -> &'static str {
     if rng.percent(5) {
         w.pause(None);
     }
-    w.check_forecast(if rng.percent(50) {
+    let reason = w.check_forecast(if rng.percent(50) {
         Failure::Mysqld
     } else {
         Failure::Host
-    })
+    });
+    assert!(
+        w.primary().is_none_or(|i| !lacking.contains(&i)),
+        "the new primary lacks rows"
+    );
+    reason
+}
+
+#[test]
+fn the_replica_with_the_better_data_is_promoted_whatever_its_priority() {
+    let all = [Data::Equal, Data::ExtraRows, Data::Conflict, Data::MissingRows];
+    for (preferred, other) in all.into_iter().flat_map(|one| all.map(|other| (one, other))) {
+        let successor = traced(0, Plan::three_hosts(DurabilityMode::Lossless), |w| {
+            w.start_cluster();
+            w.agents[1].config.priority = 200;
+            w.record_data(1, preferred);
+            w.record_data(2, other);
+            w.check_forecast(Failure::Mysqld);
+            w.primary().filter(|i| *i != 0)
+        });
+
+        let best = if preferred <= other { 1 } else { 2 };
+        let expected = (preferred.min(other) != Data::MissingRows).then_some(best);
+        assert_eq!(successor, Some(expected), "{preferred:?} beside {other:?}");
+    }
 }
 
 /// Runs `script`, and prints the trace if it fails.

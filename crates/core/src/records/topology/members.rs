@@ -82,7 +82,7 @@ fn replica_state(ctx: &Context<'_>, name: &str, previous: MemberState, primary_u
     let Some(agent) = ctx.agent(name) else {
         return MemberState::Na;
     };
-    if lacks_rows(agent) {
+    if !has_readable_data(ctx, agent) {
         return MemberState::Na;
     }
 
@@ -185,10 +185,10 @@ fn is_readable(agent: &AgentRecord) -> bool {
         .is_some_and(|server| server.healthy && server.errant.is_empty() && !server.writable)
 }
 
-/// Returns whether an agent's server lacks rows. One that waits to be cloned counts too: it has stopped replicating,
-/// and is about to lose all rows.
-pub(super) fn lacks_rows(agent: &AgentRecord) -> bool {
-    agent.reason == Reason::Rebuilding || agent.server.as_ref().is_some_and(|server| server.lacks_rows)
+/// Returns whether the data of an agent's server may be read. That of one that waits to be cloned may not: it has
+/// stopped replicating, and is about to lose all rows.
+fn has_readable_data(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
+    agent.reason != Reason::Rebuilding && ctx.data_state(&agent.name).may_serve_reads()
 }
 
 /// Returns whether the IO thread of an agent's server is running, and is not stalled.
@@ -204,7 +204,7 @@ pub fn receives(agent: &AgentRecord) -> bool {
 /// Returns the entry of an agent's server as a replica, or `None` if the agent has not reported its server.
 pub(super) fn replica_member(ctx: &Context<'_>, agent: &AgentRecord, primary_uuid: &str) -> Option<Member> {
     let server = agent.server.as_ref()?;
-    let serves_reads = is_attached(&ctx.view.snapshot, agent, primary_uuid) && !lacks_rows(agent);
+    let serves_reads = is_attached(&ctx.view.snapshot, agent, primary_uuid) && has_readable_data(ctx, agent);
     let state = if serves_reads {
         MemberState::Read
     } else {

@@ -155,6 +155,12 @@ pub(crate) fn claimed(topology: &Topology, ctx: &Context<'_>, reason: Reason) ->
         None
     };
 
+    if topology.handover.is_none()
+        && let Some(last_writer) = ctx.last_writer()
+    {
+        verification::unverified::mark_failed(&mut next, last_writer, &ctx.view.wall);
+    }
+
     if topology.is_detached(ctx.me()) {
         next.detach_all_but(ctx.me());
         // What the last writer wrote since this server was detached will not show as errant transactions.

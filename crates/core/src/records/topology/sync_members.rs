@@ -1,9 +1,10 @@
 //! Decides which members enter the sync set, and records their incarnations.
 
 use super::gtids::has_no_errant;
-use super::members::{lacks_rows, receives, replicates_from};
+use super::members::{receives, replicates_from};
 use crate::context::Context;
-use crate::eligibility::{non_sync, problems};
+use crate::eligibility::non_sync;
+use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Durability, DurabilityMode, Mode, Topology};
 use crate::model::voting::VotingRules;
 
@@ -60,7 +61,9 @@ fn may_join(ctx: &Context<'_>, name: &str, primary_uuid: &str) -> bool {
         .is_some_and(|server| server.acknowledges || agent.mode != Mode::Observe);
     // A replica that cannot receive (purged logs) never acknowledges, yet elections would wait for its vote.
     let replicates = replicates_from(agent, primary_uuid) && receives(agent);
-    let has_right_data = !lacks_rows(agent) && !problems::lacks_data(agent) && has_no_errant(ctx, name);
+    let is_last_writer = false;
+    let may_vote = ctx.data_state(name).may_vote(is_last_writer);
+    let has_right_data = may_vote && agent.reason != Reason::Rebuilding && has_no_errant(ctx, name);
 
     will_acknowledge && replicates && has_right_data && !non_sync::is_configured(&ctx.view.snapshot, name)
 }

@@ -11,12 +11,12 @@ use crate::model::lifecycle::Lifecycle;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{
-    AgentRecord, Maintenance, MemberState, Progress, RejoinProgress, Role, ServerRecord, Topology,
+    AgentRecord, ComparisonReport, Maintenance, MemberState, Progress, RejoinProgress, Role, ServerRecord, Topology,
 };
 use crate::model::snapshot::ClusterSnapshot;
 use crate::readiness::Ages;
 use crate::setup;
-use crate::verification;
+use crate::verification::{self, DataState};
 
 /// Grace period for a member to resume replication after a switchover.
 const REJOIN_GRACE: Duration = Duration::from_secs(10);
@@ -50,7 +50,9 @@ pub struct MemberStatus {
     /// Equals `age_ms` if the record is older than a live agent would allow.
     #[serde(rename = "last_word_ms", skip_serializing_if = "Option::is_none")]
     pub stale_ms: Option<u64>,
-    /// When `verify` last compared all of its data.
+    /// What is known about its data.
+    pub data: DataState,
+    /// When all of its data was last compared.
     pub(crate) verified_at: Option<String>,
     /// The objects in which `verify` has found its data to differ.
     pub(crate) differs: BTreeSet<String>,
@@ -68,6 +70,11 @@ impl MemberStatus {
     /// Returns what the agent last published about its server.
     pub(crate) fn server(&self) -> Option<&ServerRecord> {
         self.agent.as_ref()?.server.as_ref()
+    }
+
+    /// Returns the state of the comparison that the member's agent runs, or has failed to finish.
+    pub(crate) fn comparison(&self) -> Option<&ComparisonReport> {
+        self.agent.as_ref()?.comparison.as_ref()
     }
 
     /// Returns the report of the member's container.
@@ -143,6 +150,9 @@ fn member_status(name: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> MemberS
         agent: published.map(|agent| record_for_display(snapshot, agent, age)),
         age_ms,
         stale_ms: if is_stale { age_ms } else { None },
+        data: topology.map_or(DataState::Uncompared, |topology| {
+            DataState::of(snapshot, topology, name)
+        }),
         verified_at: verified_at.map(|at| at.0.clone()),
         differs: topology
             .map(|topology| verification::differences(topology, name))

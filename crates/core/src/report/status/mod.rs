@@ -16,9 +16,10 @@ pub use self::member::{MemberStatus, is_silenced};
 use self::problems::all_problems;
 pub(super) use self::problems::{lacks_agents, topology_problem};
 use self::warnings::all_warnings;
-pub use self::warnings::unmanaged_replicas;
+pub use self::warnings::{saved_rows, unmanaged_replicas};
 use crate::context::Context;
-use crate::eligibility::candidates;
+use crate::eligibility::candidates::{self, Overrides};
+use crate::eligibility::ranking::{self, Occasion};
 use crate::model::gtid::GtidSet;
 use crate::model::lifecycle::Lifecycle;
 use crate::model::message::Message;
@@ -55,7 +56,7 @@ pub struct Status {
     pub(crate) topology: Option<Topology>,
     /// Transactions known to be lost in the promotion that began this epoch.
     pub(crate) lost: GtidSet,
-    /// Members that cannot be promoted without a fix or `--allow-newer`, with the reason. Lesser issues are warnings.
+    /// Members that cannot be promoted without a fix or an override, or that yield to a better one, with the reason.
     pub not_promoted: BTreeMap<String, Message>,
     /// All known servers, including those not in `topology`.
     pub members: Vec<MemberStatus>,
@@ -185,10 +186,10 @@ fn not_promoted(snapshot: &ClusterSnapshot) -> BTreeMap<String, Message> {
 
         if setup::of(snapshot, name).is_some() {
             reasons.insert(name.clone(), Message::new(format!("{name} is being set up")));
-        } else if let Some(why) = candidates::why_not_chosen(snapshot, &in_election, name, false) {
+        } else if let Some(why) = candidates::why_not_chosen(snapshot, &in_election, name, Overrides::default()) {
             reasons.insert(name.clone(), why);
-        } else if let Some(why) = candidates::yields(snapshot, topology, name) {
-            reasons.insert(name.clone(), why);
+        } else if let Some(outranked) = ranking::outranked(snapshot, &in_election, name, Occasion::Forecast) {
+            reasons.insert(name.clone(), outranked.why);
         }
     }
     reasons

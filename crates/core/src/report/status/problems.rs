@@ -211,6 +211,7 @@ fn member_problems(snapshot: &ClusterSnapshot, member: &MemberStatus, eviction: 
     let name = &member.name;
     let mut problems = Vec::new();
     problems.extend(differing_data(snapshot, name));
+    problems.extend(past_conflict(snapshot, member));
 
     match findings::agent(snapshot, name) {
         Ok(agent) => {
@@ -241,6 +242,17 @@ fn differing_data(snapshot: &ClusterSnapshot, name: &str) -> Option<Message> {
     let topology = snapshot.topology.record()?;
     let finding = verification::finding(topology, name)?;
     Some(finding.context(name))
+}
+
+/// Reports a data conflict that no longer stops the member's applier. Until then, its agent reports the error.
+fn past_conflict(snapshot: &ClusterSnapshot, member: &MemberStatus) -> Option<Message> {
+    let source = member.server().and_then(|server| server.source.as_ref());
+    if source.is_some_and(|source| source.applier_failed) {
+        return None;
+    }
+
+    let finding = verification::conflicts::finding(snapshot.topology.record()?, &member.name)?;
+    Some(finding.context(&member.name))
 }
 
 /// Adds the state of a member's eviction to the message that it is absent. The hints about the eviction come first.

@@ -13,7 +13,7 @@ use crate::flow_control;
 use crate::model::message::Message;
 use crate::model::platform::Platform;
 use crate::model::reason::Reason;
-use crate::model::records::IneligibleKind;
+use crate::model::records::{AgentRecord, IneligibleKind};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::readiness;
 use crate::setup;
@@ -55,7 +55,36 @@ pub(super) fn all_warnings(
     }
     warnings.extend(unmanaged_replicas(snapshot));
     warnings.extend(eligibility_warnings(snapshot));
+    warnings.extend(members.all.iter().filter_map(unfinished_comparison));
+    warnings.extend(
+        members
+            .all
+            .iter()
+            .filter_map(|member| saved_rows(member.agent.as_ref()?)),
+    );
     warnings
+}
+
+/// Warns that a member's agent could not compare everything.
+fn unfinished_comparison(member: &MemberStatus) -> Option<Message> {
+    let report = member.comparison().filter(|report| !report.is_running)?;
+    Some(report.detail.clone().context("the automatic comparison is incomplete"))
+}
+
+/// Warns of the rows that were saved before a clone, until an operator removes their files.
+pub fn saved_rows(agent: &AgentRecord) -> Option<Message> {
+    if agent.saved_rows.is_empty() {
+        return None;
+    }
+
+    let problem = format!(
+        "before its clone, {} had rows that the primary lacked; they are saved there in {}",
+        agent.name,
+        agent.saved_rows.join(", ")
+    );
+    let hint = "they include rows that the primary had changed or deleted meanwhile; run the statements that you need \
+                on the primary, and then delete the file";
+    Some(Message::new(problem).with_hint(hint))
 }
 
 /// Warns about a problem of this cluster's standby. It does not affect this cluster, and the standby's own status lists

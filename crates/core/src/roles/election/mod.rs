@@ -17,7 +17,7 @@ use self::state::{Candidate, Election, Requeue, WAIT_SLICE, wait};
 use self::yielding::Setback;
 use crate::context::Context;
 use crate::decision::{Outcome, Ruling, require, try_rule};
-use crate::eligibility::{candidates, no_ops, policy};
+use crate::eligibility::{candidates, no_ops, policy, ranking};
 use crate::fencing::failsafe;
 use crate::flushing;
 use crate::local_state::LocalState;
@@ -285,7 +285,7 @@ fn await_leader(candidate: Candidate<'_>, election: &Election, leader: Option<&V
             Reason::AnotherLeads,
             format!("{} is the first candidate in the election", leader.name),
         )
-    } else if let Some(why) = candidates::deprioritized(candidate.ctx, &candidate.local.eligibility) {
+    } else if let Some(why) = ranking::deprioritized(candidate.ctx, &candidate.local.eligibility) {
         let text = why.context("no eligible candidate; this server cannot be promoted");
         wait(Reason::NotTrusted, text)
     } else {

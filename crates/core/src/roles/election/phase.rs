@@ -356,17 +356,9 @@ fn check_lag<'a>(candidate: Candidate<'a>, election: &Election) -> Result<(), Ph
         return Ok(());
     }
 
-    // The watermark is at most one renewal old. Having it outweighs the heartbeat's age.
-    if let Some(lease) = ctx.lease_node()
-        && !lease.record.watermark.is_empty()
-        && facts.received().contains(&lease.record.watermark)
-    {
-        return Ok(());
-    }
-
     let time_without_primary = ctx.facts_at().unwrap_or(ctx.now).since(election.noticed);
     let lag = facts.heartbeat_age.map(|age| age.saturating_sub(time_without_primary));
-    if lag.is_none_or(|lag| lag > ctx.view.config.max_lag) {
+    if !policy::is_recent_enough(ctx, &facts.received(), lag, ctx.view.config.max_lag) {
         return Err(Phase::TooFarBehind(lag));
     }
 

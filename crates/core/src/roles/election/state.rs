@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::context::Context;
 use crate::decision::Outcome;
-use crate::eligibility::{candidates, policy};
+use crate::eligibility::{candidates, policy, ranking};
 use crate::local_state::LocalState;
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::backlog::Backlog;
@@ -218,11 +218,15 @@ impl<'a> Candidate<'a> {
         // An operator's choice overrides the configured priority and the policy.
         if let Some(request) = policy::manual_promotion(ctx) {
             let is_target = request.record.to == ctx.me();
-            return if is_target { configured.max(1) } else { 0 };
+
+            // A comparison may have ended since the operator's command looked.
+            let lacks_rows = candidates::data_obstacle(&ctx.view.snapshot, &self.topology.record, ctx.me()).is_some();
+            let may_lead = is_target && (request.record.force || !lacks_rows);
+            return if may_lead { configured.max(1) } else { 0 };
         }
 
         let is_barred = policy::promotion_blocker(ctx, &local.epochs).is_some()
-            || candidates::deprioritized(ctx, &local.eligibility).is_some();
+            || ranking::deprioritized(ctx, &local.eligibility).is_some();
         if is_barred { 0 } else { configured }
     }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use crate::context::Context;
 use crate::decision::{Outcome, Ruling, try_rule};
-use crate::eligibility::{candidates, non_sync, policy};
+use crate::eligibility::{non_sync, policy, ranking};
 use crate::local_state::LocalState;
 use crate::message::incident;
 use crate::model::action::{MysqlAction, MysqlKind, Op, Path, Purpose, Tries};
@@ -254,7 +254,7 @@ fn is_suspicion_shared(ctx: &Context<'_>, topology: &Topology, lease: &Versioned
 fn would_election_succeed(ctx: &Context<'_>, local: &LocalState) -> bool {
     let may_lead = ctx.view.config.priority > 0
         && policy::promotion_blocker(ctx, &local.epochs).is_none()
-        && candidates::deprioritized(ctx, &local.eligibility).is_none();
+        && ranking::deprioritized(ctx, &local.eligibility).is_none();
     if !may_lead {
         return false;
     }

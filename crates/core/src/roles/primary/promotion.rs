@@ -8,14 +8,16 @@ use super::writes::{self, OldLease, OldPrimaryFenced};
 use super::{steady, step_down};
 use crate::context::{Context, Term};
 use crate::decision::{Outcome, Ruling, require};
-use crate::eligibility::candidates;
+use crate::eligibility::ranking;
 use crate::local_state::LocalState;
 use crate::message::{incident, plural};
 use crate::model::action::{MysqlAction, MysqlKind, Op, Path, Purpose, Record};
 use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
-use crate::model::records::{HistoryRecord, Phases, Progress, Role, SwitchoverRequest, Topology};
+use crate::model::records::{
+    HistoryRecord, Ineligibility, IneligibleKind, Phases, Progress, Role, SwitchoverRequest, Topology,
+};
 use crate::model::rule::Rule;
 use crate::model::snapshot::Versioned;
 use crate::model::time::{Moment, in_ms};
@@ -210,7 +212,11 @@ fn enable_writes(
     let has_timed_out = ctx.now >= since + ENABLE_WRITES_TIMEOUT;
     if let Some(failure) = failure
         && has_timed_out
-        && candidates::other_eligible(ctx, &topology.record).is_some()
+        && ranking::would_be_outranked(
+            ctx,
+            &topology.record,
+            Ineligibility::new(IneligibleKind::CannotEnableWrites, failure.why.clone()),
+        )
     {
         local.eligibility.write_enable_failure = Some((ctx.now, failure.why.clone()));
         return give_up(ctx, topology, &failure.why);

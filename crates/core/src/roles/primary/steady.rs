@@ -228,6 +228,9 @@ fn next_topology(
     if let Some(next) = history::unlogged_writes(ctx, &local.history, current) {
         return Some(next);
     }
+    if let Some(next) = history::data_conflict(ctx, current) {
+        return Some(next);
+    }
     if let Some(next) = sides::maintained(ctx, current) {
         return Some(next);
     }

@@ -177,7 +177,7 @@ fn obstacle(ctx: &Context<'_>, topology: &Topology, source: &str) -> Option<Mess
     } else if topology.members.get(source)?.state != MemberState::Read {
         // The primary keeps a replica readable through a failover or an agent restart.
         "it is unavailable"
-    } else if source_has(IneligibleKind::Filters) || source_has(IneligibleKind::BinaryLog) {
+    } else if source_has(IneligibleKind::MissingData) || source_has(IneligibleKind::BinaryLog) {
         "its binary log may be incomplete"
     } else if has_other_filters(ctx, source) {
         "its replication filters differ from this server's"

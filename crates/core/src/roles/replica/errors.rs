@@ -61,8 +61,12 @@ pub(super) fn describe(ctx: &Context<'_>, channel: &Channel, upstream: &Upstream
             "the applier stopped because the data differs from the primary's: {}",
             channel.sql_error
         );
-        let hint = "fix the row and run START REPLICA, or rebuild this server from a backup or clone";
-        return Some(Message::new(text).with_hint(hint));
+        let clone = format!(
+            "run 'mysql-ha-agent rejoin --clone' on {}, which keeps the rows that only it has in a file",
+            ctx.me()
+        );
+        let fix = "or fix the row and run START REPLICA; skipping the transaction loses its other rows";
+        return Some(Message::new(text).with_hint(clone).with_hint(fix));
     }
 
     if let Some(text) = describe_purged(ctx, channel) {

@@ -27,7 +27,7 @@ use crate::durability::{history, plugins};
 use crate::eligibility::non_sync;
 use crate::local_state::LocalState;
 use crate::model::action::{Action, Op, Purpose, Write};
-use crate::model::records::Master;
+use crate::model::records::{Master, Topology};
 use crate::model::rule::Rule;
 use crate::plan::Plan;
 use crate::quorum;
@@ -144,7 +144,7 @@ fn upkeep(ctx: &Context<'_>, local: &mut LocalState, lead: Ruling, replicating: 
     }
 
     if let Some(topology) = ctx.topology()
-        && let Some(next) = history::unlogged_writes(ctx, &local.history, &topology.record)
+        && let Some(next) = suspicion(ctx, local, &topology.record)
     {
         plan.act(Action::Write(Write {
             purpose: Purpose::Members,
@@ -163,4 +163,9 @@ fn upkeep(ctx: &Context<'_>, local: &mut LocalState, lead: Ruling, replicating: 
 
     plan.mysql(steady::persist_read_only(ctx));
     plan.beside_procedure()
+}
+
+/// Returns `topology` with a new reason to suspect the data, if this server has shown one.
+fn suspicion(ctx: &Context<'_>, local: &LocalState, topology: &Topology) -> Option<Topology> {
+    history::unlogged_writes(ctx, &local.history, topology).or_else(|| history::data_conflict(ctx, topology))
 }

@@ -128,6 +128,21 @@ pub struct AgentRecord {
     /// The progress of the member's setup. Only a member in a container has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lifecycle: Option<Lifecycle>,
+    /// The comparison of data that this agent runs, or has failed to finish.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub comparison: Option<ComparisonReport>,
+    /// The files on this host with rows that were saved before a clone.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub saved_rows: Vec<String>,
+}
+
+/// The state of a comparison that an agent runs: an automatic one, or the one before a clone.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ComparisonReport {
+    /// False if the last attempt has left something uncompared.
+    pub is_running: bool,
+    /// Its progress, or else what went wrong.
+    pub detail: Message,
 }
 
 impl AgentRecord {

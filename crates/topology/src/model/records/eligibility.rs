@@ -12,8 +12,9 @@ pub enum IneligibleKind {
     SourceDelay,
     /// The applier has an `UNTIL` condition.
     ApplierUntil,
-    /// Data may be missing, because of filters, skipped transactions, a GTID reset or a reboot with unflushed commits.
-    Filters,
+    /// The server may lack data that its GTIDs claim. The core's `DataState` tells the causes apart.
+    #[serde(rename = "filters")]
+    MissingData,
     /// The binary log is disabled, or omits replicated transactions or the heartbeat.
     BinaryLog,
     /// The server has extra replication channels.

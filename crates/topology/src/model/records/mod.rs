@@ -18,7 +18,8 @@ mod verification;
 mod vote;
 
 pub use self::agent::{
-    AgentRecord, Intervals, Limits, Mode, PrePromoteRecord, RejoinProgress, RejoinRecord, Role, Rotation, Stage, Stance,
+    AgentRecord, ComparisonReport, Intervals, Limits, Mode, PrePromoteRecord, RejoinProgress, RejoinRecord, Role,
+    Rotation, Stage, Stance,
 };
 pub use self::bypass::Bypass;
 pub use self::control::{Maintenance, Pause, Progress, Restore, RestorePhase, SwitchoverRequest};
@@ -31,7 +32,7 @@ pub use self::server::{
     SourceState,
 };
 pub use self::topology::{Handover, Member, MemberState, Topology};
-pub use self::verification::{CloneOrigin, Variants, Verification};
+pub use self::verification::{CloneOrigin, Conflict, Pass, Variants, Verification};
 pub use self::vote::Vote;
 
 /// The connection attribute of a session that a router will move in a switchover (`docs/reference/sessions.md`).

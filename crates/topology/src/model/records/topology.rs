@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::durability::{Durability, DurabilityMode};
 use super::serde_helpers::{counter, is_false, is_zero};
-use super::verification::Verification;
+use super::verification::{Pass, Verification};
 use crate::model::gtid::GtidSet;
 use crate::model::link::{ForgottenGtids, Link};
 use crate::model::reason::Reason;
@@ -84,6 +84,12 @@ pub struct Topology {
     /// What `verify` has found, by member (`core::verification`).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub verification: BTreeMap<String, Verification>,
+    /// The automatic comparison that has yet to be finished, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub comparison: Option<Pass>,
+    /// The tables whose rows are meant to differ between the members, each `schema.table`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub accepted_rows: BTreeSet<String>,
     /// Why the replicas' data may differ from the primary's. While this is set, a replica is unverified until it has
     /// been compared or cloned. A standby has [`Link::unverified`] instead.
     #[serde(flatten, with = "crate::model::unverified::in_topology")]
@@ -163,6 +169,8 @@ impl Topology {
             discarded: BTreeSet::new(),
             link: None,
             verification: BTreeMap::new(),
+            comparison: None,
+            accepted_rows: BTreeSet::new(),
             unverified: None,
             unknown: UnknownFields::default(),
         }

@@ -38,6 +38,13 @@ pub struct Verification {
     /// It may have writes that the GTIDs do not show, and has been neither compared nor cloned since.
     #[serde(skip_serializing_if = "is_false")]
     pub may_have_unlogged_writes: bool,
+    /// When it last lost the primary role without a switchover, unless a complete comparison has begun since. A crash
+    /// erases the signs of unlogged writes that its agent had yet to read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed_at: Option<Wall>,
+    /// Its applier has met a data conflict, and no complete comparison has begun since.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub conflict: Option<Conflict>,
     /// The fields of other releases.
     #[serde(flatten)]
     pub unknown: UnknownFields,
@@ -58,6 +65,45 @@ pub struct CloneOrigin {
     pub origin: String,
     /// When the clone began.
     pub began: Wall,
+    /// The fields of other releases.
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
+}
+
+/// The data conflicts of a member's applier: a row that it should change was missing, or one that it should insert was
+/// there.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Conflict {
+    /// When the latest one happened.
+    pub at: Wall,
+    /// The affected tables, as far as they are known. Each is `schema.table`.
+    pub tables: BTreeSet<String>,
+    /// The fields of other releases.
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
+}
+
+/// How far an automatic comparison of all data has come, so that another process can continue it.
+///
+/// A pass takes the tables in the order of their names. It begins after the last table of an abandoned pass and wraps
+/// around, so that every table gets its turn however often a suspicion starts a new pass.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Pass {
+    /// When it began.
+    pub began: Wall,
+    /// The `server_uuid` of each server that takes part, with the schemas and tables that could not be compared there.
+    /// Empty if the pass is abandoned.
+    pub servers: BTreeMap<String, BTreeSet<String>>,
+    /// The table that was read last, as `schema.table`.
+    pub last: String,
+    /// How many tables it has read.
+    pub done: usize,
+    /// A checksum of their names. It changes if an unread table is renamed to lie among them.
+    pub checksum: u32,
+    /// It has read every table, apart from those in `servers`.
+    pub has_read_all: bool,
     /// The fields of other releases.
     #[serde(flatten)]
     pub unknown: UnknownFields,

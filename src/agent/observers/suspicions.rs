@@ -1,4 +1,6 @@
-//! Watches a writable server for signs of unlogged writes, for [`mysql_ha_core::verification::unverified`].
+//! Watches for signs that the data differs although the GTIDs do not: unlogged writes on a writable server
+//! ([`mysql_ha_core::verification::unverified`]), and data conflicts on a replica
+//! ([`mysql_ha_core::verification::conflicts`]).
 
 use std::time::Duration;
 
@@ -8,8 +10,10 @@ use tracing::debug;
 use crate::agent::context::TaskContext;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT};
+use crate::mysql::facts::conflicts;
 use crate::mysql::sessions::unlogged::{self, Counter};
 use crate::os::clock;
+use mysql_ha_core::model::server::Health;
 use mysql_ha_core::model::time::Wall;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -21,8 +25,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(10);
 /// How many sessions one round looks at.
 const MAX_SESSIONS: usize = 20;
 
-/// Maintains `Server::unlogged_write_at` until the program ends.
-pub(crate) async fn watch_unlogged_writes(ctx: TaskContext) {
+/// Maintains `Server::unlogged_write_at` and `Server::conflict` until the program ends.
+pub(crate) async fn watch_suspicions(ctx: TaskContext) {
     let server = &ctx.shared.server;
     let mut conn = LazyConnection::new(ctx.target.clone());
     let mut last_round = Round::default();
@@ -47,6 +51,11 @@ pub(crate) async fn watch_unlogged_writes(ctx: TaskContext) {
         }
         was_writable = is_writable;
 
+        // A script may skip a transaction between two probes, so the applier's state is not enough.
+        if !is_writable && let Err(error) = read_conflicts(&ctx, &mut conn).await {
+            debug!(%error, "cannot look for data conflicts");
+        }
+
         // When `verify` records its result in `topology`, check at once. The end of a session invalidates only the
         // comparisons that began before our last check.
         let has_unlogged_sessions = !last_round.sessions.is_empty();
@@ -56,6 +65,25 @@ pub(crate) async fn watch_unlogged_writes(ctx: TaskContext) {
             Ok(_) = snapshots.wait_for(|next| next.topology.version() != version), if has_unlogged_sessions => {}
         }
     }
+}
+
+/// Updates `Server::conflict` if a running replica has logged a newer one.
+async fn read_conflicts(ctx: &TaskContext, conn: &mut LazyConnection) -> Result<(), MysqlError> {
+    let server = &ctx.shared.server;
+    let is_running_replica = server.inspect(|server| {
+        let has_channel = server.facts.as_ref().is_some_and(|(facts, _)| facts.channel.is_some());
+        has_channel && server.health == Health::Healthy
+    });
+    if !is_running_replica {
+        return Ok(());
+    }
+
+    let known_at = server.inspect(|server| server.conflict.as_ref().map(|conflict| conflict.at.clone()));
+    let conn = conn.open(STATEMENT_TIMEOUT).await?;
+    if let Some(conflict) = conflicts::since(conn, known_at.as_ref(), &ctx.config.heartbeat.schema).await? {
+        server.update(|server| server.conflict = Some(conflict));
+    }
+    Ok(())
 }
 
 /// What the last round has seen.

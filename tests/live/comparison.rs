@@ -1,0 +1,188 @@
+//! The comparisons that the agents run themselves: in the background, and before a clone. `tests/generated/drift.rs`
+//! crosses them with role changes.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+use support::past::{self, Past, TABLES};
+use support::test_bed::{LIMIT, TestBed, at_rest, data_is, lossless};
+use support::{Cluster, ClusterOptions, Host, Kind, ask, run, wait_for, wait_until_settled};
+
+use crate::verify::{clone, unlogged};
+
+const DELETE: &str = "DELETE FROM legacy.customers WHERE id BETWEEN 41 AND 60";
+
+fn options(past: Past) -> ClusterOptions {
+    ClusterOptions {
+        past: Some(past),
+        ..lossless().standalone()
+    }
+}
+
+/// Changes a replica on which no agent runs yet.
+async fn drift(host: &Host, statements: &[&str]) {
+    let before = ["SET GLOBAL super_read_only = OFF", "SET sql_log_bin = 0"];
+    host.execute(&[&before, statements, &["SET GLOBAL super_read_only = ON"]].concat())
+        .await;
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn replicas_that_lacked_rows_before_the_adoption_are_found_and_not_promoted() {
+    run("comparison_adoption", async |sandbox| {
+        let cluster = &Cluster::start(&sandbox, options(Past::Stock)).await;
+        let [db1, db2, db3] = ["db1", "db2", "db3"].map(|name| cluster.host(name));
+        drift(db2, &[DELETE]).await;
+        drift(db3, &[DELETE]).await;
+        cluster.start_agents();
+
+        let status = wait_for("the agents find the missing rows", LIMIT, async || {
+            let status: Value = serde_json::from_str(&ask(db3, "/status").await?.body).unwrap_or_default();
+            assert_ne!(status["failover"]["would_be_lost"], 0, "{status}");
+            let is_found =
+                status["members"][1]["data"] == "missing_rows" && status["failover"]["reason"] == "no_candidate";
+            is_found.then_some(status).ok_or(String::new())
+        })
+        .await;
+        assert!(status["problems"].to_string().contains("rejoin --clone"), "{status}");
+        data_is(cluster, &["verified", "missing_rows", "missing_rows"]).await;
+        let metrics = ask(db2, "/metrics").await.expect("an answer").body;
+        assert!(
+            metrics.contains(r#"mysql_ha_data_state{state="missing_rows"} 1"#),
+            "{metrics}"
+        );
+        cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(5);
+
+        let refused = cluster.subcommand("db2", &["rejoin", "--clone"]).await.expect_code(5);
+        assert!(refused.stderr.contains("plugin-load-add"), "{refused:?}");
+
+        let accept = ["verify", "--accept-rows", "legacy.customers"];
+        cluster
+            .subcommand("db1", &["verify", "--accept-rows", "legacy.none"])
+            .await
+            .expect_code(2);
+        cluster.subcommand("db1", &accept).await.expect_code(0);
+        cluster.subcommand("db1", &["verify"]).await.expect_code(0);
+        data_is(cluster, &["verified"; 3]).await;
+        cluster
+            .subcommand("db1", &["verify", "--reset-accepted"])
+            .await
+            .expect_code(1);
+
+        // Nobody tells the agents about this repair.
+        db1.reload_with("verify.interval", "1s");
+        db1.execute(&["TRUNCATE TABLE legacy.customers"]).await;
+        data_is(cluster, &["verified"; 3]).await;
+    });
+}
+
+/// Returns how many rows of `large.t0` a server has read, including for its applier.
+async fn rows_read(host: &Host) -> u64 {
+    host.value(
+        "SELECT COUNT_FETCH FROM performance_schema.table_io_waits_summary_by_table \
+         WHERE OBJECT_SCHEMA = 'large' AND OBJECT_NAME = 't0'",
+    )
+    .await
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn a_comparison_shows_its_progress_and_continues_after_a_restart_and_a_switchover() {
+    run("comparison_resumed", async |sandbox| {
+        let cluster = Cluster::start(&sandbox, options(Past::None).set("*", "verify.automatic", false)).await;
+        let mut statements = vec![
+            "CREATE SCHEMA large".to_owned(),
+            "SET cte_max_recursion_depth = 20000".to_owned(),
+        ];
+        statements.extend((0..30).map(|number| {
+            format!(
+                "CREATE TABLE large.t{number} (n INT PRIMARY KEY, value TEXT) WITH RECURSIVE numbers (n) AS (SELECT 1 \
+                 UNION ALL SELECT n + 1 FROM numbers WHERE n < 10000) SELECT n, REPEAT('x', 200) AS value FROM numbers"
+            )
+        }));
+        cluster
+            .host("db1")
+            .execute(&statements.iter().map(String::as_str).collect::<Vec<_>>())
+            .await;
+
+        let bed = TestBed::of(cluster).await;
+        let cluster = &bed.cluster;
+        let [db1, db3] = ["db1", "db3"].map(|name| cluster.host(name));
+        unlogged(cluster, "db3", "DELETE FROM large.t9 WHERE n = 5000").await;
+        cluster
+            .hosts
+            .iter()
+            .for_each(|host| host.reload_with("verify.automatic", true));
+
+        let has_read_t0 = |topology: &Value| topology["comparison"]["done"].as_u64() >= Some(2);
+        let first = cluster.wait_for_topology("a checkpoint", LIMIT, has_read_t0).await["comparison"].take();
+        let read = rows_read(db3).await;
+        assert!(read >= 10_000);
+        let status = cluster.subcommand("db2", &["status"]).await.stdout;
+        assert!(
+            status.contains("db1 is comparing data: table ") && status.contains("not been compared"),
+            "{status}"
+        );
+
+        db1.kill(Kind::Agent);
+        db1.start(Kind::Agent);
+        let has_advanced = |topology: &Value| topology["comparison"]["done"].as_u64() > first["done"].as_u64();
+        cluster
+            .wait_for_topology("the next checkpoint", LIMIT, has_advanced)
+            .await;
+        cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(0);
+
+        let status = wait_until_settled("the pass ends", LIMIT * 3, async || {
+            let status = cluster.subcommand("db2", &["status", "--json"]).await.json();
+            let has_ended = status["topology"]["comparison"].is_null();
+            has_ended.then_some(status).ok_or(String::new())
+        })
+        .await;
+        assert_eq!(status["members"][0]["verified_at"], first["began"]);
+        assert_eq!(rows_read(db3).await, read, "the first table was read again");
+        data_is(cluster, &["verified", "verified", "missing_rows"]).await;
+        bed.end().await;
+    });
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn a_clone_saves_the_rows_that_only_an_uncompared_server_has() {
+    run("comparison_gate", async |sandbox| {
+        let cluster = &Cluster::start(&sandbox, options(Past::Data).set("*", "verify.automatic", false)).await;
+        let [db1, db3] = ["db1", "db3"].map(|name| cluster.host(name));
+        let extra = TABLES.map(|table| past::insert(table, 1001, 1020));
+        drift(db3, &extra.each_ref().map(String::as_str)).await;
+        let own_table = "CREATE TABLE legacy.own (value VARCHAR(20)) SELECT 'only here' AS value";
+        let third_copy = "INSERT INTO legacy.audit SELECT * FROM legacy.audit WHERE id = 10 LIMIT 1";
+        drift(db3, &[own_table, third_copy]).await;
+        let before = past::rows(db3, "legacy").await;
+        cluster.start_agents();
+        at_rest(cluster, "db1").await;
+
+        unlogged(cluster, "db1", "REVOKE SELECT ON *.* FROM mysql_ha_agent").await;
+        let refused = cluster.subcommand("db3", &["rejoin", "--clone"]).await;
+        assert!(refused.code != 0 && refused.stderr.contains("SELECT"), "{refused:?}");
+        assert_eq!(past::rows(db3, "legacy").await, before);
+        unlogged(cluster, "db1", "GRANT SELECT ON *.* TO mysql_ha_agent").await;
+        at_rest(cluster, "db1").await;
+
+        clone(cluster, "db3", &[]).await;
+        let status = cluster.subcommand("db1", &["status", "--json"]).await.json();
+        let file = status["members"][2]["agent"]["saved_rows"][0].as_str().expect("a path");
+        assert!(status["warnings"].to_string().contains(file), "{status}");
+        assert_ne!(&before - &past::rows(db1, "legacy").await, BTreeSet::new());
+
+        db1.execute(&[&std::fs::read_to_string(file).expect("the file is text")])
+            .await;
+        assert_eq!(past::rows(db1, "legacy").await, before);
+        assert_eq!(db1.value::<String>("SELECT value FROM legacy.own").await, "only here");
+
+        std::fs::remove_file(file).expect("the file can be deleted");
+        wait_until_settled("the warning ends", LIMIT, async || {
+            let status = cluster.subcommand("db1", &["status"]).await.stdout;
+            if status.contains("saved") { Err(status) } else { Ok(()) }
+        })
+        .await;
+    });
+}
