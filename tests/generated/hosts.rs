@@ -44,3 +44,26 @@ pub(crate) async fn catch_up(source: &Host, cluster: &Cluster) {
         assert!(!is_late, "{} does not replicate", host.name);
     }
 }
+
+/// Runs statements on one server, even if it is read-only.
+pub(crate) async fn write(host: &Host, is_logged: bool, statements: &str) {
+    let restore = format!(
+        "SET GLOBAL super_read_only = {}",
+        host.value::<bool>("SELECT @@super_read_only").await
+    );
+    let logging = format!("SET sql_log_bin = {is_logged}, GLOBAL super_read_only = OFF");
+    let all: Vec<&str> = [logging.as_str()]
+        .into_iter()
+        .chain(statements.split("; "))
+        .chain([&*restore])
+        .collect();
+
+    // They would end the session.
+    let services: Vec<Kind> = [Kind::Agent, Kind::Guard]
+        .into_iter()
+        .filter(|kind| host.is_running(*kind))
+        .collect();
+    services.iter().for_each(|kind| host.pause(*kind));
+    host.execute(&all).await;
+    services.iter().for_each(|kind| host.resume(*kind));
+}

@@ -1,8 +1,10 @@
 //! Suites that generate their cases and run them on real clusters. See `docs/internals/testing.md#generated-cases`.
 
+mod drift;
 mod erasure;
 mod gray;
 mod hosts;
+mod operator;
 mod procedures;
 mod restore;
 mod runner;

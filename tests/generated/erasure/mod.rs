@@ -1,16 +1,14 @@
 //! Crosses storage engines and kinds of difference with the procedures that erase a server, and follows the hints. See
 //! `docs/internals/testing.md#erasing-a-server`.
 
-mod operator;
-
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use operator::Operator;
 use support::test_bed::{LIMIT, at_rest, lossless};
 use support::{Cluster, ClusterOptions, Host, Kind, MYSQL_PORT, Sandbox, Sites, light_mysqld, search, wait_for};
 
-use crate::hosts::{catch_up, shell, with_units};
+use crate::hosts::{catch_up, shell, with_units, write};
+use crate::operator::Operator;
 use crate::runner::{Runner, clusters};
 
 /// What the full tier runs. It has every procedure, engine and difference.
@@ -74,33 +72,12 @@ fn options() -> ClusterOptions {
         vec!["--performance-schema-digests-size=1000".to_owned()],
     ]
     .concat();
-    ClusterOptions {
+    let options = ClusterOptions {
         mysqld,
         ..lossless().standalone().long_lease()
-    }
-}
-
-/// Runs statements on one server, even if it is read-only.
-async fn write(host: &Host, is_logged: bool, statements: &str) {
-    let restore = format!(
-        "SET GLOBAL super_read_only = {}",
-        host.value::<bool>("SELECT @@super_read_only").await
-    );
-    let logging = format!("SET sql_log_bin = {is_logged}, GLOBAL super_read_only = OFF");
-    let all: Vec<&str> = [logging.as_str()]
-        .into_iter()
-        .chain(statements.split("; "))
-        .chain([&*restore])
-        .collect();
-
-    // They would end the session.
-    let services: Vec<Kind> = [Kind::Agent, Kind::Guard]
-        .into_iter()
-        .filter(|kind| host.is_running(*kind))
-        .collect();
-    services.iter().for_each(|kind| host.pause(*kind));
-    host.execute(&all).await;
-    services.iter().for_each(|kind| host.resume(*kind));
+    };
+    // Here the operator runs `verify`. The suite `drift` leaves that to the agents.
+    options.set("*", "verify.automatic", false)
 }
 
 /// Returns the lines of a dump of the test's schema and account.

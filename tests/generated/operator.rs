@@ -1,5 +1,6 @@
 //! An operator who does exactly what the hints say, and who uses the override only after saving what a hint names.
 
+use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
 use support::test_bed::LIMIT;
@@ -11,21 +12,31 @@ use crate::items;
 
 /// How long the agents get before the operator acts on `status`.
 const PATIENCE: Duration = Duration::from_secs(2);
-const MAX_REFUSALS: usize = 4;
+const MAX_REFUSALS: usize = 6;
 
-pub(super) struct Operator<'a> {
+pub(crate) struct Operator<'a> {
     case: String,
     pub cluster: &'a Cluster,
     /// The writable server.
     pub source: &'a Host,
+    /// It waits where a hint offers `verify`.
+    pub never_verifies: bool,
+    /// The hosts on which it has added `--allow-data-loss` to a refused command, each with the refusal.
+    pub overrides: RefCell<Vec<(String, String)>>,
 }
 
 impl<'a> Operator<'a> {
-    pub(super) fn new(case: String, cluster: &'a Cluster, source: &'a Host) -> Self {
-        Self { case, cluster, source }
+    pub(crate) fn new(case: String, cluster: &'a Cluster, source: &'a Host) -> Self {
+        Self {
+            case,
+            cluster,
+            source,
+            never_verifies: false,
+            overrides: RefCell::default(),
+        }
     }
 
-    pub(super) async fn run(&self, host: &str, command: &str) -> CommandOutput {
+    pub(crate) async fn run(&self, host: &str, command: &str) -> CommandOutput {
         let arguments: Vec<&str> = command.split_whitespace().collect();
         let output = self.cluster.subcommand_within(host, &arguments, LIMIT * 3).await;
         println!(
@@ -36,8 +47,8 @@ impl<'a> Operator<'a> {
         output
     }
 
-    /// Runs a command until it is not refused. Returns how often it was.
-    pub(super) async fn insist(&self, host: &str, command: &str) -> usize {
+    /// Runs a command until it is not refused, or has to wait for another repair. Returns how often it was refused.
+    pub(crate) async fn insist(&self, host: &str, command: &str) -> usize {
         let mut command = command.to_owned();
         for refusals in 0..MAX_REFUSALS {
             let output = self.run(host, &command).await;
@@ -46,12 +57,28 @@ impl<'a> Operator<'a> {
                 return refusals;
             }
 
-            if self.prepare(&output.stderr).await && output.stderr.contains("--allow-data-loss") {
+            if output.stderr.contains("repair another replica first") {
+                return refusals + 1;
+            } else if output.stderr.contains("add plugin-load-add=mysql_clone.so to my.cnf") {
+                self.restart_with_clone_plugin(self.cluster.host(host)).await;
+            } else if self.prepare(&output.stderr).await && output.stderr.contains("--allow-data-loss") {
                 command.push_str(" --allow-data-loss");
+                self.overrides.borrow_mut().push((host.to_owned(), output.stderr));
             }
             sleep(PATIENCE).await;
         }
         panic!("the hints do not get '{command}' past the gate");
+    }
+
+    /// Stops mysqld, which the host's unit starts again, and waits until it is back.
+    async fn restart_with_clone_plugin(&self, host: &Host) {
+        host.add_mysqld_option("--plugin-load-add=mysql_clone.so");
+        host.execute(&["SHUTDOWN"]).await;
+
+        const LOADED: &str = "SELECT 1 FROM information_schema.PLUGINS WHERE PLUGIN_NAME = 'clone'";
+        let has_plugin = async || host.try_query::<u8>(LOADED).await?.pop().ok_or(String::new());
+        wait_for("mysqld has the clone plugin", LIMIT, has_plugin).await;
+        sleep(PATIENCE).await;
     }
 
     /// Runs the statements and the dumps in a message's hints. Returns whether data was saved.
@@ -92,7 +119,7 @@ impl<'a> Operator<'a> {
         problems
     }
 
-    pub(super) async fn await_problem(&self, part: &str) {
+    pub(crate) async fn await_problem(&self, part: &str) {
         wait_for(&format!("status says '{part}'"), LIMIT, async || {
             let problems = self.problems().await.join("\n");
             if problems.contains(part) { Ok(()) } else { Err(problems) }
@@ -101,9 +128,10 @@ impl<'a> Operator<'a> {
     }
 
     /// Follows the hints of `status` until the procedure `has_ended` and the status is green.
-    pub(super) async fn follow_status(&self, has_ended: impl AsyncFn() -> bool) {
+    pub(crate) async fn follow_status(&self, has_ended: impl AsyncFn() -> bool) {
         let started = Instant::now();
         let mut earlier = Vec::new();
+        let mut attempts = 0;
         loop {
             let has_ended = has_ended().await;
             let problems = self.problems().await;
@@ -120,11 +148,14 @@ impl<'a> Operator<'a> {
                 .iter()
                 .any(|it| it.contains("cloning from") || it.contains("preparing to clone"));
             let is_due = |problem: &&String| has_ended || problem.contains("the clone ");
-            let mut lasting = problems
+            let lasting = problems
                 .iter()
                 .filter(|it| earlier.contains(*it) && it.contains("hint: ") && !is_busy);
-            if let Some(problem) = lasting.find(is_due) {
-                self.follow(problem).await;
+            // A repair may have to wait for another one.
+            let due: Vec<&String> = lasting.filter(is_due).collect();
+            if !due.is_empty() {
+                self.follow(due[attempts % due.len()]).await;
+                attempts += 1;
             }
             earlier = problems;
             sleep(PATIENCE).await;
@@ -146,7 +177,13 @@ impl<'a> Operator<'a> {
             .split('\'')
             .find_map(|quoted| quoted.strip_prefix("mysql-ha-agent "))
         {
+            Some("verify") if self.never_verifies => {}
             Some("verify") => drop(self.prepare(&self.run(host, "verify").await.stdout).await),
+            Some(enter @ "maintenance on --allow-degraded") => {
+                for command in [enter, "rejoin --clone", "maintenance off"] {
+                    self.insist(host, command).await;
+                }
+            }
             Some(command) => drop(self.insist(host, command).await),
             None => {}
         }
