@@ -1,9 +1,11 @@
-//! Compares `verify` with `pt-table-checksum`: `cargo bench --bench verify -- --help`.
+//! Measures what comparing the data costs: `cargo bench --bench verify -- --help`. The output is Markdown.
 //!
-//! Three servers have sysbench's table on disk, and a client commits throughout. They run MySQL 8.0, because Debian's
-//! `percona-toolkit` does not support later series. The output is Markdown.
+//! For the comparison with `pt-table-checksum`, three servers have sysbench's table on disk, and a client commits
+//! throughout. They run MySQL 8.0, because Debian's `percona-toolkit` does not support later series.
 
 #![allow(clippy::cast_precision_loss, reason = "the numbers are for people")]
+
+mod costs;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -18,6 +20,10 @@ use tokio::time::sleep;
 /// Compares 'verify' with pt-table-checksum, from the Debian package percona-toolkit.
 #[derive(Parser)]
 struct Options {
+    /// Instead, measure mysqld's processor time on these inputs, or on all of them: small, many, blobs, keyless,
+    /// busy, background.
+    #[arg(long, num_args = 0.., value_name = "INPUT")]
+    costs: Option<Vec<String>>,
     /// Millions of rows. Each million takes 225 MB on each of three servers.
     #[arg(long, default_value_t = 10)]
     millions: u64,
@@ -107,13 +113,17 @@ async fn measure(cluster: &Cluster, name: &str, line: &[String], first_id: u64) 
 
 fn main() {
     let options = Options::parse();
+    if let Some(inputs) = &options.costs {
+        return costs::run(inputs);
+    }
+
     support::install_mysql("8.0.33");
     support::run_on_disk("verify", async |sandbox| {
         let mysqld = vec![
             "--innodb-buffer-pool-size=512M".to_owned(),
             "--innodb-redo-log-capacity=256M".to_owned(),
         ];
-        let defaults = lossless().standalone().long_lease();
+        let defaults = lossless().standalone().long_lease().set("*", "verify.automatic", false);
         let cluster = &Cluster::start(
             &sandbox,
             ClusterOptions {
