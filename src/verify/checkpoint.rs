@@ -13,7 +13,7 @@ use crate::operations::session;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{Pass, Topology};
 use mysql_ha_core::model::time::Wall;
-use mysql_ha_core::verification::{self, MAX_OBJECTS};
+use mysql_ha_core::verification::{self, MAX_OBJECTS, schedule, unverified};
 
 /// The time to the first checkpoint. It doubles up to [`MAX_INTERVAL`], because every client reads `topology` again.
 const FIRST_INTERVAL: Duration = Duration::from_secs(4);
@@ -31,7 +31,7 @@ pub(super) struct Checkpoints {
     began: Wall,
     /// `topology` at the last checkpoint, or at the start.
     stored: Topology,
-    /// For each member, the tables whose rows are to be compared there. Any other object is settled by the definitions.
+    /// For each member, the tables whose rows are to be compared there.
     tables_by_member: BTreeMap<String, BTreeSet<String>>,
     has_compared_definitions: bool,
     compared_tables: BTreeSet<String>,
@@ -154,11 +154,26 @@ impl Checkpoints {
             report: &self.new_results(comparison.report, now),
             accepted_gaps: &[],
             reached_members: &members,
-            includes: &|member, name| self.includes(comparison.report, member, name) && !self.is_superseded(now, name),
+            includes: &|member, name| {
+                self.includes(comparison.report, member, name) && !self.is_superseded(now, member, name)
+            },
             finished_members: &finished_members,
             started: &self.began,
         };
         let mut next = findings.added_to(at_start, now)?;
+
+        if self.pass.is_none() {
+            for member in &members {
+                let mut objects = schedule::in_question(&next, member);
+                objects.retain(|name| !verification::is_overflow(name));
+                if objects
+                    .iter()
+                    .any(|name| self.has_vanished(comparison.report, member, name))
+                {
+                    unverified::mark_outdated(&mut next, member, &self.began);
+                }
+            }
+        }
 
         if let Some(pass) = pass {
             let is_finished = pass.has_read_all && pass.servers.values().all(BTreeSet::is_empty);
@@ -170,7 +185,7 @@ impl Checkpoints {
     /// Returns the part of `report` that is to be recorded in `now`.
     fn new_results(&self, report: &Report, now: &Topology) -> Report {
         let mut differences = report.differences[self.differences..].to_vec();
-        differences.retain(|difference| !self.is_superseded(now, &difference.record_name));
+        differences.retain(|difference| !self.is_superseded(now, &difference.member, &difference.record_name));
 
         let is_accepted = |difference: &mut Difference| {
             difference.accept_as.is_some()
@@ -191,24 +206,35 @@ impl Checkpoints {
             return self.is_whole_pass && report.differences.iter().all(|difference| difference.member != member);
         }
 
-        let path = path_of(name);
-        let is_listed = self
-            .tables_by_member
-            .get(member)
-            .is_some_and(|tables| tables.contains(path));
-        if is_listed && is_about_rows(name) {
-            self.compared_tables.contains(path)
-        } else {
+        if !is_about_rows(name) {
             self.has_compared_definitions
+        } else if self.has_vanished(report, member, name) {
+            self.pass
+                .as_ref()
+                .is_some_and(|pass| pass.has_read_all && self.is_whole_pass)
+        } else {
+            self.compared_tables.contains(path_of(name)) && self.is_listed(member, path_of(name))
         }
     }
 
-    /// Returns whether `verify` or a clone has recorded something about an object since the last checkpoint. That may be
+    fn is_listed(&self, member: &str, path: &str) -> bool {
+        self.tables_by_member
+            .get(member)
+            .is_some_and(|tables| tables.contains(path))
+    }
+
+    /// Returns whether the rows with this record name are neither to be compared on `member`, nor known to be on one
+    /// side only. They may be in a table with another name now, so only a whole pass can settle them.
+    fn has_vanished(&self, report: &Report, member: &str, name: &str) -> bool {
+        let mut differences = report.differences.iter();
+        let is_reported = differences.any(|difference| difference.member == member && difference.record_name == name);
+        is_about_rows(name) && !is_reported && !self.is_listed(member, path_of(name))
+    }
+
+    /// Returns whether `verify` has recorded something about a member's object since the last checkpoint. That may be
     /// newer than our result.
-    fn is_superseded(&self, now: &Topology, name: &str) -> bool {
-        now.members.keys().any(|member| {
-            let token_in = |topology| verification::of(topology, member)?.variants.get(name);
-            token_in(now) != token_in(&self.stored)
-        })
+    fn is_superseded(&self, now: &Topology, member: &str, name: &str) -> bool {
+        let token_in = |topology| verification::of(topology, member)?.variants.get(name);
+        token_in(now) != token_in(&self.stored)
     }
 }

@@ -6,13 +6,16 @@ use super::report::Subject;
 use super::servers::{Comparison, Failure, SOURCE};
 use super::snapshots;
 use super::suspects::{Mismatch, row_kind};
-use crate::mysql::checksum::reader::{Key, Reader};
+use crate::mysql::checksum::reader::{Key, Query, Reader};
 use crate::mysql::checksum::table::Table;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::verification::Kind;
 
-/// About how many rows are compared one by one, at most. Their hashes are held in memory.
-const MAX_ROWS: u64 = 100_000;
+/// About how many rows are compared one by one in each reading. Their hashes are held in memory.
+const ROWS_AT_ONCE: u64 = 100_000;
+
+/// The most such readings. Each goes through the whole table.
+const MAX_READINGS: usize = 20;
 
 /// Compares the buckets of `table`, and then the rows in those that are unequal.
 pub(super) async fn compare(
@@ -47,16 +50,31 @@ pub(super) async fn compare(
         return Ok(());
     }
 
-    let is_by_row = rows_per_bucket * unequal.len() as u64 <= MAX_ROWS;
-    let query = if is_by_row {
-        table.row_counts(&table.in_buckets(&unequal))
-    } else {
-        buckets
-    };
-    let kind_of = if is_by_row { kind_by_count } else { kind_by_bucket };
+    let unequal: Vec<Key> = unequal.into_iter().collect();
+    let chunks = unequal.chunks((ROWS_AT_ONCE / rows_per_bucket.max(1)).max(1) as usize);
+    if chunks.len() > MAX_READINGS {
+        return report(comparison, subject, table, &suspects, &buckets, kind_by_bucket).await;
+    }
 
+    for chunk in chunks {
+        let rows = table.row_counts(&table.in_buckets(chunk));
+        report(comparison, subject, table, &suspects, &rows, kind_by_count).await?;
+    }
+    Ok(())
+}
+
+/// Compares the items of `query`, and reports those that differ or keep changing.
+async fn report(
+    comparison: &mut Comparison<'_>,
+    subject: &Subject,
+    table: &Table,
+    members: &[usize],
+    query: &Query,
+    kind_of: fn(&Mismatch) -> Kind,
+) -> Result<(), Failure> {
     comparison.pace.pause().await;
-    for (member, outcome) in snapshots::compare(comparison, table, &suspects, &query, |_, _, _| true).await? {
+
+    for (member, outcome) in snapshots::compare(comparison, table, members, query, |_, _, _| true).await? {
         if !outcome.undecided.is_empty() {
             let why = Message::new("some rows kept changing, and never matched");
             comparison.add_gap(member, subject.clone(), why.with_hint("try again, or raise --timeout"));

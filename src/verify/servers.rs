@@ -213,7 +213,7 @@ impl Comparison<'_> {
         let read_digests = async |_, reader: &mut Reader| reader.digests(query).await;
 
         let first_round = self.round(members, read_digests).await?;
-        let mut suspects = Suspects::find(&first_round.on_source, first_round.on_members, is_wanted);
+        let mut suspects = Suspects::find(&first_round.on_source, first_round.on_members, query, is_wanted);
 
         for rounds_done in 1.. {
             let undecided_members = suspects.undecided_members();
@@ -437,7 +437,9 @@ pub(super) fn describe(error: &MysqlError) -> Message {
             MAX_STATEMENT_TIME.as_secs(),
             MAX_TABLE_TIME.as_secs()
         ),
-        Some(code::INTERRUPTED) => "reading it was interrupted, as it is while a session waits for a table".to_owned(),
+        Some(code::INTERRUPTED) => {
+            "reading it was interrupted, as it is while a session waits for the table".to_owned()
+        }
         _ => return Message::new(error.message().text()),
     };
     Message::new(problem).with_hint("see docs/guides/verify.md#limits")

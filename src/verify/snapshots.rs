@@ -27,7 +27,7 @@ pub(super) async fn compare(
         end_snapshots(comparison, members).await;
 
         if let Some(round) = reading? {
-            let mut suspects = Suspects::find(&round.on_source, round.on_members, is_wanted);
+            let mut suspects = Suspects::find(&round.on_source, round.on_members, query, is_wanted);
             suspects.confirm_all();
             return comparison.outcomes(suspects).await;
         }
@@ -43,7 +43,10 @@ async fn read_at_one_position(
     members: &[usize],
     query: &Query,
 ) -> Result<Option<Round<Digests>>, Failure> {
+    // A snapshot holds a metadata lock, so no server opens one before all have caught up.
     let position = comparison.source_position().await?;
+    comparison.round_at(&position, members, async |_, _| Ok(())).await?;
+
     let begin = async |_, reader: &mut Reader| table.begin_snapshot(reader).await;
     comparison.round_at(&position, members, begin).await?;
 
@@ -52,7 +55,11 @@ async fn read_at_one_position(
         return Ok(None);
     }
 
-    let read = async |_, reader: &mut Reader| reader.digests(query).await;
+    let read = async |_, reader: &mut Reader| {
+        let digests = reader.digests(query).await;
+        reader.end_snapshot().await?;
+        digests
+    };
     comparison.round_at(&position, members, read).await.map(Some)
 }
 

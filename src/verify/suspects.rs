@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::mysql::checksum::reader::{Digests, Key};
+use crate::mysql::checksum::reader::{Digests, Key, Query};
 use mysql_ha_core::verification::Kind;
 
 /// The number of consecutive rounds with unchanged digests that confirm a difference.
@@ -12,6 +12,10 @@ use mysql_ha_core::verification::Kind;
 /// Three rounds prove a difference, unless the source changes and changes back between its reads. An item that does so
 /// at random passes this many with a probability of at most one in a million.
 pub(super) const CONFIRMATIONS: u32 = 10;
+
+/// The number of consecutive rounds with the same count on both sides that show it to be equal. The member's second
+/// reading then lies between two of the source's.
+const EQUAL_COUNTS: u32 = 3;
 
 /// An item in which a member differs, with its digest on each side.
 pub(super) struct Mismatch {
@@ -49,6 +53,7 @@ impl Suspects {
     pub(super) fn find(
         source: &Digests,
         members: BTreeMap<usize, Digests>,
+        query: &Query,
         is_wanted: impl Fn(usize, &Key, Kind) -> bool,
     ) -> Self {
         let mut by_member = BTreeMap::<usize, BTreeMap<Key, Suspect>>::new();
@@ -61,7 +66,10 @@ impl Suspects {
                     continue;
                 }
 
-                let mut suspect = Suspect::default();
+                let mut suspect = Suspect {
+                    is_count: query.counts_rows,
+                    ..Suspect::default()
+                };
                 suspect.observe([on_source, on_member]);
                 by_member.entry(member).or_default().insert(key.clone(), suspect);
             }
@@ -125,6 +133,8 @@ impl Suspects {
 /// The digests so far of an item that has not been seen to be equal yet.
 #[derive(Default)]
 struct Suspect {
+    /// The digests are numbers of rows. One that is too low keeps reaching the source's earlier ones.
+    is_count: bool,
     seen_on_source: Vec<Option<u64>>,
     seen_on_member: Vec<Option<u64>>,
     last_on_source: Option<u64>,
@@ -135,7 +145,7 @@ struct Suspect {
 
 impl Suspect {
     /// Records the digests of a round. Returns whether the item is still a suspect, which it is until both sides have
-    /// shown the same digest, even in different rounds.
+    /// shown the same digest, even in different rounds. A count must be the same in [`EQUAL_COUNTS`] rounds in a row.
     fn observe(&mut self, [on_source, on_member]: [Option<u64>; 2]) -> bool {
         if !self.seen_on_source.contains(&on_source) {
             self.seen_on_source.push(on_source);
@@ -150,6 +160,10 @@ impl Suspect {
             self.last_on_source = on_source;
             self.last_on_member = on_member;
             self.stable_rounds = 1;
+        }
+
+        if self.is_count {
+            return on_source != on_member || self.stable_rounds < EQUAL_COUNTS;
         }
 
         let has_matched = self.seen_on_source.contains(&on_member) || self.seen_on_member.contains(&on_source);
@@ -179,6 +193,19 @@ mod tests {
         assert_eq!(verdict([[2, 1], [5, 3], [8, 5]]), Some(true));
         assert_eq!(verdict([[2, 4], [4, 6]]), Some(true));
         assert_eq!(verdict((0..100).map(|count| [2 * count, 2 * count + 1])), None);
+    }
+
+    #[test]
+    fn a_count_that_trails_the_source_is_not_equal() {
+        let stays_suspect = |rounds: &[[u64; 2]]| {
+            let mut suspect = Suspect {
+                is_count: true,
+                ..Suspect::default()
+            };
+            rounds.iter().all(|counts| suspect.observe(counts.map(Some)))
+        };
+        assert!(stays_suspect(&[[3, 2], [4, 3], [5, 5], [7, 6], [7, 7], [8, 7]]));
+        assert!(!stays_suspect(&[[3, 2], [3, 3], [3, 3], [3, 3]]));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use support::past::{self, Past, TABLES};
 use support::test_bed::{LIMIT, TestBed, at_rest, data_is, lossless};
 use support::{Cluster, ClusterOptions, Host, Kind, ask, run, wait_for, wait_until_settled};
@@ -69,9 +69,20 @@ fn replicas_that_lacked_rows_before_the_adoption_are_found_and_not_promoted() {
             .await
             .expect_code(1);
 
-        // Nobody tells the agents about this repair.
+        // Nobody tells the agents about the new name, or about the repair.
+        db1.execute(&["RENAME TABLE legacy.customers TO legacy.clients"]).await;
+        wait_until_settled("the difference has the new name", LIMIT, async || {
+            let status = cluster.subcommand("db1", &["status", "--json"]).await.json();
+            let member = &status["members"][1];
+            assert_eq!(member["data"], "missing_rows");
+            (member["differs"] == json!(["legacy.clients"]))
+                .then_some(())
+                .ok_or(member["differs"].to_string())
+        })
+        .await;
+
         db1.reload_with("verify.interval", "1s");
-        db1.execute(&["TRUNCATE TABLE legacy.customers"]).await;
+        db1.execute(&["TRUNCATE TABLE legacy.clients"]).await;
         data_is(cluster, &["verified"; 3]).await;
     });
 }

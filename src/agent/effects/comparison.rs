@@ -25,7 +25,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 
 /// The same for a recheck, which waits for an operator's repair.
-const RECHECK_DELAY: Duration = Duration::from_secs(30);
+const RECHECK_DELAY: Duration = Duration::from_secs(15);
 
 /// The delay doubles up to this while the same comparison stays due.
 const MAX_DELAY: Duration = Duration::from_secs(3600);

@@ -95,7 +95,7 @@ pub enum CliCommand {
     /// Compare the replicas' data with the primary's, or a standby's with its source's
     ///
     /// Writes nothing to MySQL, and slows down when a replica lags. Exit codes: 0 equal, 1 different, 6 something could
-    /// not be compared. A member that differs gets no reads, and is promoted only as a last resort.
+    /// not be compared. A member that lacks rows is not promoted. The agents also compare the data automatically.
     #[command(after_help = verify::EXAMPLES)]
     Verify(VerifyArgs),
 

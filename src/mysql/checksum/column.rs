@@ -33,6 +33,15 @@ impl Column {
         }
     }
 
+    /// Returns this column, with an `ENUM` or a `SET` as text. Another server may number their labels differently.
+    pub(super) fn by_label(&self) -> Self {
+        let mut column = self.clone();
+        if ["enum", "set"].contains(&self.kind.as_str()) {
+            "varchar".clone_into(&mut column.kind);
+        }
+        column
+    }
+
     /// Returns whether a value may have megabytes.
     pub(super) fn may_be_large(&self) -> bool {
         let is_string = ["char", "varchar", "binary", "varbinary"].contains(&self.kind.as_str());

@@ -46,7 +46,7 @@ pub(crate) struct Query {
     pub(super) statements: Vec<String>,
     pub(super) key_columns: usize,
     /// The only other column is a number of rows, which takes the place of the digest.
-    pub(super) counts_rows: bool,
+    pub counts_rows: bool,
     /// It may take up to [`MAX_TABLE_TIME`].
     pub(super) reads_whole_table: bool,
 }
@@ -250,12 +250,18 @@ impl Reader {
     }
 }
 
-/// Interrupts the statement of the session `id` whenever another session waits for a table. New statements on that
+/// Interrupts the statement of the session `id` whenever it may keep another session waiting. New statements on its
 /// table would queue behind a waiting DDL or backup.
 async fn interrupt_for_waiters(watcher: &mut LazyConnection, id: u32) -> Infallible {
+    // If MySQL lists no metadata locks, not even this statement's own, any session that waits for one counts.
     let waiters = format!(
-        "SELECT 1 FROM performance_schema.threads WHERE PROCESSLIST_STATE LIKE 'Waiting for table %' \
-         AND NOT PROCESSLIST_ID <=> {id} LIMIT 1"
+        "SELECT 1 FROM performance_schema.threads t WHERE PROCESSLIST_STATE LIKE 'Waiting for table %' \
+         AND NOT PROCESSLIST_ID <=> {id} AND (PROCESSLIST_STATE <> 'Waiting for table metadata lock' \
+           OR NOT EXISTS (SELECT 1 FROM performance_schema.metadata_locks) \
+           OR EXISTS (SELECT 1 FROM performance_schema.metadata_locks theirs \
+             JOIN performance_schema.metadata_locks ours USING (OBJECT_TYPE, OBJECT_SCHEMA, OBJECT_NAME) \
+             WHERE theirs.OWNER_THREAD_ID = t.THREAD_ID AND theirs.LOCK_STATUS = 'PENDING' \
+             AND ours.OWNER_THREAD_ID = PS_THREAD_ID({id}))) LIMIT 1"
     );
 
     loop {

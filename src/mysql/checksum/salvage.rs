@@ -4,11 +4,13 @@
 //! The recipient has stopped replicating, so the rounds of `verify` cannot be used. A row that the primary has changed
 //! or deleted since then looks like one that it never had, and is included too.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use tokio::time::sleep;
+
+use super::column::Column;
 use super::range_size::RangeSize;
-use super::reader::{Digests, Key, Reader};
+use super::reader::{Digests, Key, Reader, is_transient};
 use super::table::{Range, Table};
 use crate::mysql::admin::tables::{self, Contents, StoredTable};
 use crate::mysql::connection::error::MysqlError;
@@ -27,6 +29,10 @@ const RANGE_TIME: Duration = Duration::from_millis(100);
 
 /// About how many rows of a table without a key are compared at once. Their hashes are held in memory.
 const ROWS_AT_ONCE: u64 = 100_000;
+
+/// How often a table is tried, and the pause between two attempts.
+const ATTEMPTS: usize = 10;
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Why the rows could not be collected.
 #[derive(Debug, thiserror::Error)]
@@ -100,8 +106,23 @@ impl Salvage {
         Ok(tables)
     }
 
-    /// Adds the rows of one of the recipient's tables that the primary lacks.
+    /// Adds the rows of one of the recipient's tables that the primary lacks. Starts over after DDL or a lock wait.
     pub(crate) async fn compare(&mut self, stored: &StoredTable) -> Result<(), SalvageError> {
+        let length = self.found.statements.len();
+        let rows = self.found.rows;
+
+        for _ in 1..ATTEMPTS {
+            match self.compare_once(stored).await {
+                Err(SalvageError::Mysql(error)) if is_transient(&error) => sleep(RETRY_DELAY).await,
+                result => return result,
+            }
+            self.found.statements.truncate(length);
+            self.found.rows = rows;
+        }
+        self.compare_once(stored).await
+    }
+
+    async fn compare_once(&mut self, stored: &StoredTable) -> Result<(), SalvageError> {
         let name = &stored.name;
         if stored.contents(&mut self.recipient.connection).await? != Contents::MayHaveRows {
             return Ok(());
@@ -204,7 +225,7 @@ impl Salvage {
         ours.retain(|bucket, digest| theirs.get(bucket) != Some(digest));
         let unequal: Vec<Key> = ours.into_keys().collect();
         for buckets in unequal.chunks(buckets_at_once.max(1) as usize) {
-            let condition = table.in_buckets(&BTreeSet::from_iter(buckets.iter().cloned()));
+            let condition = table.in_buckets(buckets);
             let on_primary = self.primary.digests(&table.row_counts(&condition)).await?;
             self.add_rows(table, &condition, on_primary).await?;
         }
@@ -213,7 +234,7 @@ impl Salvage {
 
     /// Adds the recipient's rows that meet `condition`, except as many of each as are counted `on_primary`.
     async fn add_rows(&mut self, table: &Table, condition: &str, mut on_primary: Digests) -> Result<(), SalvageError> {
-        let mut columns = table.columns.clone();
+        let mut columns: Vec<Column> = table.columns.iter().map(Column::by_label).collect();
         columns.retain(|column| !column.is_generated);
         let names: Vec<&str> = columns.iter().map(|column| column.name.as_str()).collect();
         let insert = format!("INSERT IGNORE INTO {} ({})", table.name, names.join(", "));

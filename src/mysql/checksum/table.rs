@@ -4,7 +4,7 @@
 //! NULL, so no data can imitate either. The hash is SHA-256: CRC32 has collisions in ordinary data, and 9.6 has removed
 //! `MD5()`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::iter::zip;
 
 use super::column::{self, Column};
@@ -247,7 +247,7 @@ impl Table {
     }
 
     /// Returns the condition for the rows in these `buckets`, which are keys from [`Self::buckets`].
-    pub(crate) fn in_buckets(&self, buckets: &BTreeSet<Key>) -> String {
+    pub(crate) fn in_buckets(&self, buckets: &[Key]) -> String {
         let numbers: Vec<_> = buckets
             .iter()
             .flatten()

@@ -163,7 +163,9 @@ pub(crate) fn data_obstacle(snapshot: &ClusterSnapshot, topology: &Topology, nam
     if DataState::of(snapshot, topology, name).may_be_promoted() || snapshot.last_writer() == Some(name) {
         return None;
     }
-    verification::lack_of_rows(topology, name)
+
+    // The hint depends on whether there really is a primary, which a forecast removes from its `topology`.
+    verification::lack_of_rows(snapshot.topology.record()?, name)
 }
 
 /// Describes the setting or manual fence that forbids promoting `to`, if there is one.

@@ -2,7 +2,7 @@
 //! transaction makes that worse. The member is suspected until it has been compared or cloned.
 
 use super::members::{self, entry, head_variants};
-use super::recording::MAX_OBJECTS;
+use super::overflow::MAX_OBJECTS;
 use super::unverified::{HINT, known_at};
 use crate::model::message::Message;
 use crate::model::records::{Conflict, Topology};

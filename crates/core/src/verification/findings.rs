@@ -3,7 +3,7 @@
 use super::differences::{Differences, affects_rows, compared_with, faults, lacking, last_copies};
 use super::members::{head, of};
 use super::variant::Kind;
-use super::{conflicts, recording, unverified};
+use super::{conflicts, overflow, unverified};
 use crate::model::message::Message;
 use crate::model::records::Topology;
 
@@ -28,7 +28,7 @@ fn list(differences: &Differences) -> String {
     const NAMED: usize = 3;
 
     let mut names: Vec<&str> = differences.keys().map(String::as_str).collect();
-    names.sort_by_key(|name| (differences[*name] == Kind::Definition, recording::is_overflow(name)));
+    names.sort_by_key(|name| (differences[*name] == Kind::Definition, overflow::is_overflow(name)));
 
     if names.len() > NAMED {
         return format!("{} and {} more", names[..NAMED].join(", "), names.len() - NAMED);

@@ -8,6 +8,7 @@ pub mod conflicts;
 mod differences;
 mod findings;
 mod members;
+mod overflow;
 mod recording;
 pub mod schedule;
 mod state;
@@ -21,7 +22,8 @@ pub(crate) use self::differences::{
 pub use self::findings::{finding, loss, suspicion};
 pub(crate) use self::findings::{lack_of_rows, why_ranked_low};
 pub use self::members::of;
-pub use self::recording::{Compared, MAX_OBJECTS, is_overflow, recorded};
+pub use self::overflow::{MAX_OBJECTS, is_overflow};
+pub use self::recording::{Compared, recorded};
 pub(crate) use self::recording::{CompletedClone, cloned};
 pub use self::state::DataState;
 pub(crate) use self::state::is_compared;

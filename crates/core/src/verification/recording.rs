@@ -2,24 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::differences::compared_with;
 use super::members::{entry, head_variants, of};
+use super::overflow::{MAX_OBJECTS, OTHER_DEFINITIONS, OTHER_TABLES, is_overflow};
 use super::unverified;
 use super::variant::{Deviation, Kind, relation};
 use crate::model::records::{CloneOrigin, Topology, Variants, Verification};
 use crate::model::time::Wall;
 use crate::model::unknown::UnknownFields;
-
-/// How many tables, and how many definitions, are recorded by name for one member. Every client reads `topology`.
-pub const MAX_OBJECTS: usize = 20;
-
-/// These stand for the objects beyond [`MAX_OBJECTS`]. Only a comparison of everything clears them.
-const OTHER_TABLES: &str = "(others)";
-const OTHER_DEFINITIONS: &str = "(other definitions)";
-
-/// Returns whether `object` is one of the names that stand for all objects beyond [`MAX_OBJECTS`].
-pub fn is_overflow(object: &str) -> bool {
-    object == OTHER_TABLES || object == OTHER_DEFINITIONS
-}
 
 /// The comparison of one member with the source.
 pub struct Compared<'a> {
@@ -78,6 +68,12 @@ pub fn recorded(topology: &Topology, results: &BTreeMap<&str, Compared<'_>>, at:
             apply_result(record, result, &source);
             keep_agreements(record, name, topology, results, &source);
         }
+
+        // The rows may have been repaired, or only moved to another table by `RENAME TABLE` or `EXCHANGE PARTITION`.
+        let before = differing_rows(topology, name, &source);
+        if !result.is_complete && !before.is_subset(&differing_rows(&next, name, &source)) {
+            unverified::mark_outdated(&mut next, name, at);
+        }
     }
 
     // A difference that was accepted on the primary while it was a replica now shows on the other members. It stays
@@ -94,13 +90,20 @@ pub fn recorded(topology: &Topology, results: &BTreeMap<&str, Compared<'_>>, at:
     next
 }
 
+/// Returns the objects in which a member's rows differ from those of the `source`.
+fn differing_rows(topology: &Topology, name: &str, source: &Variants) -> BTreeSet<String> {
+    let mut differences = compared_with(topology, name, source);
+    differences.retain(|_, kind| *kind != Kind::Definition);
+    differences.into_keys().collect()
+}
+
 /// Notes in a member's record that all its data was compared `at` that time.
 fn mark_verified(record: &mut Verification, at: &Wall) {
     // A long automatic comparison can end after a later manual one.
     record.at = record.at.take().max(Some(at.clone()));
     record.may_have_unlogged_writes = false;
     record.conflict.take_if(|conflict| conflict.at < *at);
-    record.failed_at.take_if(|failed_at| *failed_at < *at);
+    record.outdated_at.take_if(|outdated_at| *outdated_at <= *at);
 }
 
 /// Replaces what a member's record says about the compared objects with the new `result`.
@@ -248,7 +251,7 @@ pub(crate) fn cloned(topology: &Topology, clone: &CompletedClone<'_>) -> Option<
         primary.copied_at = Some(clone.began.clone());
         primary.may_have_unlogged_writes = false;
         primary.conflict = None;
-        primary.failed_at = None;
+        primary.outdated_at = None;
     }
 
     let donor = match entry(&mut next, clone.donor, &source) {

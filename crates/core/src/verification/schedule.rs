@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::conflicts;
 use super::differences::{compared_with, differences};
 use super::members::{head_variants, of};
-use super::recording::is_overflow;
+use super::overflow::is_overflow;
 use super::state::is_compared;
 use super::unverified::{is_delayed, known_at};
 use crate::model::reason::Reason;

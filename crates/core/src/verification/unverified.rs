@@ -21,15 +21,13 @@ pub(super) fn known_at(record: &Verification) -> Option<&Wall> {
 /// Returns whether a member was compared or cloned after the last event that could have changed its data unnoticed.
 pub(super) fn is_settled(topology: &Topology, name: &str) -> bool {
     of(topology, name)
-        .is_some_and(|record| known_at(record).is_some() && record.conflict.is_none() && record.failed_at.is_none())
+        .is_some_and(|record| known_at(record).is_some() && record.conflict.is_none() && record.outdated_at.is_none())
 }
 
-/// Records that the primary `name` has lost its role `at` that time, without a switchover.
-pub(crate) fn mark_failed(topology: &mut Topology, name: &str, at: &Wall) {
-    if topology.standby().is_none()
-        && let Some(record) = topology.verification.get_mut(name)
-    {
-        record.failed_at = Some(at.clone());
+/// Records that only a comparison that begins `at` that time or later can show that `name` has the primary's data.
+pub fn mark_outdated(topology: &mut Topology, name: &str, at: &Wall) {
+    if let Some(record) = topology.verification.get_mut(name) {
+        record.outdated_at = record.outdated_at.take().max(Some(at.clone()));
     }
 }
 

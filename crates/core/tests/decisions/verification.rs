@@ -330,6 +330,14 @@ fn a_primary_that_has_failed_is_compared_again() {
 }
 
 #[test]
+fn a_partial_comparison_that_clears_rows_does_not_verify_the_member() {
+    let mut world = primary().with(|w| found(w.topology(), &[("db2", "app.t", Kind::MissingRows)]));
+    compare(world.topology(), "app", &[("db2", None), ("db3", None)]);
+    let states = ["db2", "db3"].map(|name| context(&world).data_state(name));
+    assert_eq!(states, [DataState::Uncompared, DataState::Verified]);
+}
+
+#[test]
 fn the_gate_compares_whatever_is_not_verified() {
     let unproven = |mut world: World, name| {
         let topology = world.topology().clone();

@@ -155,10 +155,12 @@ pub(crate) fn claimed(topology: &Topology, ctx: &Context<'_>, reason: Reason) ->
         None
     };
 
+    // A crash erases the signs of unlogged writes that the agent had yet to read.
     if topology.handover.is_none()
+        && topology.standby().is_none()
         && let Some(last_writer) = ctx.last_writer()
     {
-        verification::unverified::mark_failed(&mut next, last_writer, &ctx.view.wall);
+        verification::unverified::mark_outdated(&mut next, last_writer, &ctx.view.wall);
     }
 
     if topology.is_detached(ctx.me()) {

@@ -38,10 +38,10 @@ pub struct Verification {
     /// It may have writes that the GTIDs do not show, and has been neither compared nor cloned since.
     #[serde(skip_serializing_if = "is_false")]
     pub may_have_unlogged_writes: bool,
-    /// When it last lost the primary role without a switchover, unless a complete comparison has begun since. A crash
-    /// erases the signs of unlogged writes that its agent had yet to read.
+    /// When its last comparison ceased to be proof, unless a complete one has begun since. That happens when it fails as
+    /// the primary, and when a partial comparison clears a difference in its rows.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub failed_at: Option<Wall>,
+    pub outdated_at: Option<Wall>,
     /// Its applier has met a data conflict, and no complete comparison has begun since.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub conflict: Option<Conflict>,
