@@ -1,7 +1,7 @@
 //! Lets the rows of a stock replica set drift apart, changes the roles, and follows the hints. Nobody runs `verify`. See
 //! `docs/internals/testing.md#drift`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use fixtures::rng::Rng;
@@ -204,9 +204,9 @@ async fn trial(sandbox: &Sandbox, case: Case, seed: u64) {
 
     adopt_with_drift(cluster, case).await;
     catch_up(primary, cluster).await;
-    let mut before = BTreeMap::new();
+    let mut had = BTreeSet::new();
     for host in &cluster.hosts {
-        before.insert(host.name.clone(), rows(host).await);
+        had.extend(rows(host).await);
     }
 
     if case.timing == "late" {
@@ -242,7 +242,7 @@ async fn trial(sandbox: &Sandbox, case: Case, seed: u64) {
             case.table
         );
         primary.execute(&[&refill]).await;
-        before.insert("the client".to_owned(), rows(primary).await);
+        had.extend(rows(primary).await);
     }
 
     // The status is also green before a comparison has found the drift.
@@ -262,14 +262,9 @@ async fn trial(sandbox: &Sandbox, case: Case, seed: u64) {
     for host in &cluster.hosts {
         kept.extend(saved_rows(host, &primary).await);
     }
-    for (name, refusal) in operator.overrides.take() {
-        assert!(refusal.contains("would lose data"), "{refusal}");
-        kept.extend(before[&name].iter().cloned());
-    }
 
-    let had: BTreeSet<String> = before.into_values().flatten().collect();
     let gone = &without_copy_numbers(&had) - &without_copy_numbers(&kept);
-    assert_eq!(gone, BTreeSet::new(), "these rows are gone without an override");
+    assert_eq!(gone, BTreeSet::new(), "these rows are gone");
 }
 
 async fn are_equal(cluster: &Cluster) -> bool {
@@ -285,7 +280,7 @@ async fn are_equal(cluster: &Cluster) -> bool {
 
 #[test]
 #[ignore = "needs root"]
-fn no_row_is_gone_without_an_override() {
+fn no_row_is_gone() {
     let runner = &Runner::new("drift", SAMPLE);
     let mut cases = Vec::new();
     for origin in ORIGINS {

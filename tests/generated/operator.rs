@@ -1,6 +1,5 @@
 //! An operator who does exactly what the hints say, and who uses the override only after saving what a hint names.
 
-use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
 use support::test_bed::LIMIT;
@@ -21,8 +20,6 @@ pub(crate) struct Operator<'a> {
     pub source: &'a Host,
     /// It waits where a hint offers `verify`.
     pub never_verifies: bool,
-    /// The hosts on which it has added `--allow-data-loss` to a refused command, each with the refusal.
-    pub overrides: RefCell<Vec<(String, String)>>,
 }
 
 impl<'a> Operator<'a> {
@@ -32,7 +29,6 @@ impl<'a> Operator<'a> {
             cluster,
             source,
             never_verifies: false,
-            overrides: RefCell::default(),
         }
     }
 
@@ -63,7 +59,6 @@ impl<'a> Operator<'a> {
                 self.restart_with_clone_plugin(self.cluster.host(host)).await;
             } else if self.prepare(&output.stderr).await && output.stderr.contains("--allow-data-loss") {
                 command.push_str(" --allow-data-loss");
-                self.overrides.borrow_mut().push((host.to_owned(), output.stderr));
             }
             sleep(PATIENCE).await;
         }

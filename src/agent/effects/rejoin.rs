@@ -271,11 +271,15 @@ pub(crate) async fn prepare_clone(
 
     // With a state file, an earlier attempt has saved the rows, and the server has not replicated since.
     let has_state_file = server.inspect(|server| server.clone_record.is_some());
-    if !has_state_file && !plan.allow_data_loss && !plan.unproven.is_empty() {
+    if !has_state_file && !plan.unproven.is_empty() {
         tokio::select! {
-            saved = saved_rows::save(ctx, plan) => {
-                saved.map_err(|why| ControlError::NotInForce(gate::unsaved_rows(&plan.name, why)))?;
-            }
+            saved = saved_rows::save(ctx, plan) => match saved {
+                Ok(()) => {}
+                Err(why) if plan.allow_data_loss => {
+                    warn!(event = "rejoin", operation, "--allow-data-loss accepts that no rows are saved: {why}");
+                }
+                Err(why) => return Err(ControlError::NotInForce(gate::unsaved_rows(&plan.name, why))),
+            },
             () = called_off(ctx, operation) => {
                 let why = Message::new("the clone was called off while the rows were compared");
                 return Err(ControlError::NotInForce(why.with_hint("see 'mysql-ha-agent status', and try again")));

@@ -21,7 +21,8 @@ use mysql_ha_core::model::rejoin::{TableName, UnprovenRows};
 pub(crate) const HEADER: &str = "\
 -- Rows that this server had before a clone replaced its data, and that the primary did not have in this form.
 -- The primary may have changed or deleted some of them on purpose. Run only the statements that you need.
-SET NAMES utf8mb4, time_zone = '+00:00', sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES';
+-- They fire the tables' triggers again, and leave a row with the same key as it is.
+SET NAMES utf8mb4, time_zone = '+00:00', foreign_key_checks = 0, sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES';
 ";
 
 /// How long the recipient should need for one range.
