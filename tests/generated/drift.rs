@@ -19,12 +19,12 @@ use crate::{items, status};
 /// What the full tier runs. It has every origin, drift, table and timing.
 const SAMPLE: &str = "replicas/missing/customers/early replicas/missing/audit/late replica/extra/orders/late \
      primary/changed/customers/late primary/extra/audit/early skip/extra/customers/early skip/changed/audit/late \
-     dump/extra/orders/late dump/missing/customers/early hidden/changed/orders/late";
+     dump/extra/orders/late dump/missing/customers/early local/extra/audit/early hidden/changed/orders/late";
 
 /// How the drift arises. The first three name the servers that were changed before the adoption. With `skip`, db2
-/// skips a transaction after a conflict. With `dump`, the primary does not log it. With `hidden`, db2 is changed
-/// without any sign, which only the regular comparison finds.
-const ORIGINS: [&str; 6] = ["replica", "replicas", "primary", "skip", "dump", "hidden"];
+/// skips a transaction after a conflict. With `dump`, the primary does not log it. With `local`, db2 is changed in an
+/// unlogged session. With `hidden`, that leaves no sign, so only the regular comparison finds it.
+const ORIGINS: [&str; 7] = ["replica", "replicas", "primary", "skip", "dump", "local", "hidden"];
 
 const DRIFTS: [&str; 3] = ["missing", "extra", "changed"];
 
@@ -109,7 +109,9 @@ async fn adopt_with_drift(cluster: &Cluster, case: Case) {
     data_is(cluster, &["verified"; 3]).await;
     let [db1, db2] = ["db1", "db2"].map(|name| cluster.host(name));
     match case.origin {
-        "hidden" => write(db2, false, &statement).await,
+        "local" => write(db2, false, &statement).await,
+        // The agent ignores this spelling.
+        "hidden" => write(db2, true, &format!("SET sql_log_bin := 0; {statement}")).await,
         "dump" => db1.execute(&["SET @@SESSION.SQL_LOG_BIN= 0", &statement]).await,
         _ => {
             write(db2, false, "INSERT INTO legacy.customers (id) VALUES (5000)").await;

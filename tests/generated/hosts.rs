@@ -51,8 +51,12 @@ pub(crate) async fn write(host: &Host, is_logged: bool, statements: &str) {
         "SET GLOBAL super_read_only = {}",
         host.value::<bool>("SELECT @@super_read_only").await
     );
-    let logging = format!("SET sql_log_bin = {is_logged}, GLOBAL super_read_only = OFF");
-    let all: Vec<&str> = [logging.as_str()]
+    let logging = if is_logged {
+        "SET GLOBAL super_read_only = OFF"
+    } else {
+        "SET sql_log_bin = 0, GLOBAL super_read_only = OFF"
+    };
+    let all: Vec<&str> = [logging]
         .into_iter()
         .chain(statements.split("; "))
         .chain([&*restore])

@@ -1,4 +1,4 @@
-//! Watches for signs that the data differs although the GTIDs do not: unlogged writes on a writable server
+//! Watches for signs that the data differs although the GTIDs do not: unlogged writes
 //! ([`mysql_ha_core::verification::unverified`]), and data conflicts on a replica
 //! ([`mysql_ha_core::verification::conflicts`]).
 
@@ -51,9 +51,8 @@ pub(crate) async fn watch_suspicions(ctx: TaskContext) {
         }
         was_writable = is_writable;
 
-        // A script may skip a transaction between two probes, so the applier's state is not enough.
-        if !is_writable && let Err(error) = read_conflicts(&ctx, &mut conn).await {
-            debug!(%error, "cannot look for data conflicts");
+        if !is_writable && let Err(error) = examine_replica(&ctx, &mut conn).await {
+            debug!(%error, "cannot look for data conflicts and unlogged sessions");
         }
 
         // When `verify` records its result in `topology`, check at once. The end of a session invalidates only the
@@ -67,8 +66,9 @@ pub(crate) async fn watch_suspicions(ctx: TaskContext) {
     }
 }
 
-/// Updates `Server::conflict` if a running replica has logged a newer one.
-async fn read_conflicts(ctx: &TaskContext, conn: &mut LazyConnection) -> Result<(), MysqlError> {
+/// Looks for the traces of a conflict or an unlogged session on a running replica. The probes would miss a script that
+/// skips a transaction, or lifts read-only, between two of them.
+async fn examine_replica(ctx: &TaskContext, conn: &mut LazyConnection) -> Result<(), MysqlError> {
     let server = &ctx.shared.server;
     let is_running_replica = server.inspect(|server| {
         let has_channel = server.facts.as_ref().is_some_and(|(facts, _)| facts.channel.is_some());
@@ -82,6 +82,11 @@ async fn read_conflicts(ctx: &TaskContext, conn: &mut LazyConnection) -> Result<
     let conn = conn.open(STATEMENT_TIMEOUT).await?;
     if let Some(conflict) = conflicts::since(conn, known_at.as_ref(), &ctx.config.heartbeat.schema).await? {
         server.update(|server| server.conflict = Some(conflict));
+    }
+
+    let last_set = unlogged::read_counter(conn, STATEMENT_TIMEOUT).await?.last_set;
+    if server.inspect(|server| last_set > server.unlogged_write_at) {
+        server.update(|server| server.unlogged_write_at = last_set);
     }
     Ok(())
 }

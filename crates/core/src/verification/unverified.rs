@@ -31,6 +31,20 @@ pub fn mark_outdated(topology: &mut Topology, name: &str, at: &Wall) {
     }
 }
 
+/// Returns `topology` after a session has turned off logging on the replica `name`, `at` that time. `None` if nothing
+/// changes. The replica was probably read-only, so this only makes a comparison due.
+pub(crate) fn after_session_on_replica(topology: &Topology, name: &str, at: &Wall) -> Option<Topology> {
+    let record = of(topology, name)?;
+    let cloned_at = record.clone.as_ref().map(|clone| &clone.began);
+    if known_at(record).max(cloned_at).max(record.outdated_at.as_ref()) >= Some(at) {
+        return None;
+    }
+
+    let mut next = topology.clone();
+    mark_outdated(&mut next, name, at);
+    Some(next)
+}
+
 /// Returns whether a member has a complete comparison or a clone on record that no suspicion has invalidated.
 fn is_verified(topology: &Topology, name: &str) -> bool {
     of(topology, name).and_then(known_at).is_some()

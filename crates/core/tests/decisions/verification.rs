@@ -338,6 +338,19 @@ fn a_partial_comparison_that_clears_rows_does_not_verify_the_member() {
 }
 
 #[test]
+fn an_unlogged_session_on_a_replica_makes_a_comparison_due() {
+    let mut world = replica().with(World::verify_all);
+    world.view.server.unlogged_write_at = Some(Wall("2029".into()));
+    *world.topology() = next_topology(&world.step());
+    assert_eq!(context(&world).data_state("db2"), DataState::Uncompared);
+    assert_eq!(world.step().outcome.actions, [], "it is recorded once");
+
+    found(world.topology(), &[]);
+    assert_eq!(context(&world).data_state("db2"), DataState::Verified);
+    assert_eq!(world.step().outcome.actions, []);
+}
+
+#[test]
 fn the_gate_compares_whatever_is_not_verified() {
     let unproven = |mut world: World, name| {
         let topology = world.topology().clone();

@@ -31,6 +31,7 @@ use crate::model::records::{Master, Topology};
 use crate::model::rule::Rule;
 use crate::plan::Plan;
 use crate::quorum;
+use crate::verification::unverified;
 
 /// Replicates from `primary`, or reports why not. `None`, which makes the controller wait, if `topology` has not been
 /// read.
@@ -167,5 +168,14 @@ fn upkeep(ctx: &Context<'_>, local: &mut LocalState, lead: Ruling, replicating: 
 
 /// Returns `topology` with a new reason to suspect the data, if this server has shown one.
 fn suspicion(ctx: &Context<'_>, local: &LocalState, topology: &Topology) -> Option<Topology> {
-    history::unlogged_writes(ctx, &local.history, topology).or_else(|| history::data_conflict(ctx, topology))
+    if let Some(next) = history::unlogged_writes(ctx, &local.history, topology) {
+        return Some(next);
+    }
+    if let Some(next) = history::data_conflict(ctx, topology) {
+        return Some(next);
+    }
+
+    // A write would invalidate the votes of an election.
+    topology.primary.as_ref()?;
+    unverified::after_session_on_replica(topology, ctx.me(), ctx.view.server.unlogged_write_at.as_ref()?)
 }

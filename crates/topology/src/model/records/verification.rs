@@ -39,7 +39,7 @@ pub struct Verification {
     #[serde(skip_serializing_if = "is_false")]
     pub may_have_unlogged_writes: bool,
     /// When its last comparison ceased to be proof, unless a complete one has begun since. That happens when it fails as
-    /// the primary, and when a partial comparison clears a difference in its rows.
+    /// the primary, has an unlogged session as a replica, or has a difference in its rows cleared by a partial comparison.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outdated_at: Option<Wall>,
     /// Its applier has met a data conflict, and no complete comparison has begun since.
