@@ -24,7 +24,9 @@ pub(super) fn hint(object: &Object, schema: Option<&str>, presence: Presence, so
     };
 
     match (presence, object.kind.as_str()) {
-        (Presence::OnlyMember, _) => format!("if it is not needed, run on {source}: DROP {kind} IF EXISTS {name}"),
+        (Presence::OnlyMember, _) => {
+            format!("if it is not needed, drop it everywhere: run on {source}: DROP {kind} IF EXISTS {name}")
+        }
         (Presence::OnlySource, "table" | "schema") => {
             format!("run what SHOW CREATE {kind} {name} prints on {source}, with IF NOT EXISTS")
         }

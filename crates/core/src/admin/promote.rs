@@ -45,11 +45,14 @@ pub fn can_switch_over(ctx: &Context<'_>, topology: &Topology) -> bool {
 
 /// Returns the target of a switchover, or why it is refused.
 pub fn switchover_target(ctx: &Context<'_>, topology: &Topology, options: Options<'_>) -> Result<String, Message> {
-    let target = choose_switchover_target(ctx, topology, options)?;
-    if options.force && verification::loss(topology, &target).is_none() {
+    let unforced = Options {
+        force: false,
+        ..options
+    };
+    if options.force && choose_switchover_target(ctx, topology, unforced).is_ok() {
         return Err(Message::new("a switchover is possible without data loss").with_hint("omit --allow-data-loss"));
     }
-    Ok(target)
+    choose_switchover_target(ctx, topology, options)
 }
 
 /// Checks the named target, or else chooses the best by [`TargetRank`].

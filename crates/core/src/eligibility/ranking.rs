@@ -100,7 +100,7 @@ fn outranked_with(
         downgrade(snapshot, name)?.into()
     };
     Some(Outranked {
-        why: why.context(format!("{name} is only a last resort, and {rival} is preferred")),
+        why: why.context(format!("{rival} is preferred, and {name} is only a last resort")),
         has_worse_data: verification::is_worse(topology, name, rival),
     })
 }

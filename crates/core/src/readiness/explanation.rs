@@ -132,8 +132,12 @@ fn describe_loss(ctx: &Context<'_>, lost: Option<u64>) -> String {
     let doubt = ctx
         .topology()
         .and_then(|topology| differing_data(ctx, &topology.record));
+    let has_accepted_rows = ctx
+        .topology()
+        .is_some_and(|topology| !topology.record.accepted_rows.is_empty());
     match lost {
         Some(0) if has_filters(ctx) => "only writes that the filters exclude would be lost".to_owned(),
+        Some(0) if has_accepted_rows => "only writes to the tables of 'verify --accept-rows' may be lost".to_owned(),
         Some(0) => "no acknowledged writes would be lost".to_owned(),
         Some(count) => {
             let doubt = doubt.map(|doubt| format!("; {doubt}")).unwrap_or_default();

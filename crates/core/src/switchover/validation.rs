@@ -375,7 +375,8 @@ fn permanent_obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, override
         && outranked.has_worse_data
         && !overrides.allow_data_loss
     {
-        return Some(outranked.why);
+        let hint = format!("if the data of {to} is right, run 'mysql-ha-agent promote {to} --allow-data-loss'");
+        return Some(outranked.why.with_hint(hint));
     }
 
     let server = ctx.server_of(to)?;

@@ -17,10 +17,11 @@ pub fn loss(topology: &Topology, name: &str) -> Option<String> {
         return None;
     }
 
-    Some(format!(
-        "{primary}'s version of {}, which differs on {name}",
-        list(&objects)
-    ))
+    let mut text = format!("{primary}'s version of {}, which differs on {name}", list(&objects));
+    if objects.values().all(|kind| *kind == Kind::ExtraRows) {
+        text.push_str(" only by extra rows");
+    }
+    Some(text)
 }
 
 /// Names a few objects, those with differing rows first.
