@@ -32,10 +32,11 @@ pub(crate) fn run(inputs: &[String]) {
 
         println!("| Input | Baseline | CPU s | `verify`, CPU s | Ratio |\n| --- | --- | ---: | ---: | ---: |");
         if is_wanted("small") {
-            small_tables(cluster, 1000).await;
+            small_tables(cluster, 1000, 100).await;
+            small_tables(cluster, 1000, 1).await;
         }
         if is_wanted("many") {
-            small_tables(cluster, 10_000).await;
+            small_tables(cluster, 10_000, 100).await;
         }
         if is_wanted("blobs") {
             let value = "REPEAT(SHA2(n, 256), 16384)";
@@ -133,9 +134,9 @@ fn print_row(input: &str, baseline: &str, baseline_cost: f64, cost: f64) {
     println!("| {input} | {baseline} | {baseline_cost:.2} | {cost:.2} | {ratio:.1} |");
 }
 
-/// Each table has 100 rows of sysbench's layout.
-async fn small_tables(cluster: &Cluster, count: u32) {
-    let schema = format!("small{count}");
+/// Each table has this many `rows` of sysbench's layout.
+async fn small_tables(cluster: &Cluster, count: u32, rows: u32) {
+    let schema = format!("small_{count}_{rows}");
     let tables: Vec<String> = (0..count).map(|number| format!("{schema}.t{number}")).collect();
 
     let mut statements = vec![format!("CREATE SCHEMA {schema}")];
@@ -143,7 +144,7 @@ async fn small_tables(cluster: &Cluster, count: u32) {
         statements.push(format!(
             "CREATE TABLE {table} (id INT PRIMARY KEY, k INT NOT NULL, c CHAR(120) NOT NULL, pad CHAR(60) NOT NULL) {} \
              SELECT n AS id, CRC32(n) DIV 4 AS k, RPAD(SHA2(n, 256), 119, '-') AS c, LPAD(n, 59, '0') AS pad FROM numbers",
-            numbers(100)
+            numbers(rows)
         ));
     }
     // InnoDB would otherwise collect the statistics during the measurement.
@@ -154,7 +155,12 @@ async fn small_tables(cluster: &Cluster, count: u32) {
     let checksums: Vec<&str> = checksums.iter().map(String::as_str).collect();
     let baseline = cost(cluster, async || cluster.host("db1").execute(&checksums).await).await;
     let ours = cost(cluster, async || verify(cluster, &schema, 0).await).await;
-    print_row(&format!("{count} small tables"), "`CHECKSUM TABLE`", baseline, ours);
+    print_row(
+        &format!("{count} tables, rows in each: {rows}"),
+        "`CHECKSUM TABLE`",
+        baseline,
+        ours,
+    );
 }
 
 async fn one_changed_row(cluster: &Cluster, input: &str, schema: &str) {
@@ -192,6 +198,7 @@ async fn keyless_on_a_busy_host(cluster: &Cluster) {
 /// Runs sysbench with and without the automatic comparison, in turns.
 async fn background(cluster: &Cluster) {
     const SECONDS: u32 = 15;
+    const TURNS: usize = 5;
 
     let primary = cluster.host("db1");
     // The pass takes the schemas by name, and stays in this one to the end.
@@ -206,9 +213,13 @@ async fn background(cluster: &Cluster) {
     .await;
 
     let test = format!("oltp_write_only --threads=4 --rate=100 --time={SECONDS}");
+
+    // InnoDB is still writing the loaded table.
+    sysbench::run(primary, &format!("{test} --time=60"));
+
     let mut latencies = [Vec::new(), Vec::new()];
     let mut cpu = [0.0, 0.0];
-    for is_on in [false, true].repeat(RUNS) {
+    for is_on in [false, true].repeat(TURNS) {
         primary.reload_with("verify.automatic", is_on);
         wait_until_settled("the comparison follows the setting", LIMIT, async || {
             let agent = cluster.tree.get("agents/db1").await?.unwrap_or_default();
@@ -226,7 +237,7 @@ async fn background(cluster: &Cluster) {
 
     println!("\n| Automatic comparison | mysqld, cores | Median, ms | p99 |\n| --- | ---: | ---: | ---: |");
     for ((name, latencies), cpu) in ["off", "on"].iter().zip(&mut latencies).zip(cpu) {
-        let cores = cpu / f64::from(SECONDS) / RUNS as f64;
+        let cores = cpu / f64::from(SECONDS) / TURNS as f64;
         let [median, p99] = [0.5, 0.99].map(|share| percentile(latencies, share));
         println!("| {name} | {cores:.2} | {median:.1} | {p99:.1} |");
     }
