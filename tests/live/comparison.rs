@@ -2,10 +2,11 @@
 //! crosses them with role changes.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use support::past::{self, Past, TABLES};
-use support::test_bed::{LIMIT, TestBed, at_rest, data_is, lossless};
+use support::test_bed::{LIMIT, TestBed, at_rest, data_is, lossless, renewed};
 use support::{Cluster, ClusterOptions, Host, Kind, ask, run, wait_for, wait_until_settled};
 
 use crate::verify::{clone, unlogged};
@@ -87,11 +88,11 @@ fn replicas_that_lacked_rows_before_the_adoption_are_found_and_not_promoted() {
     });
 }
 
-/// Returns how many rows of `large.t0` a server has read, including for its applier.
+/// Returns how many rows of `shop.t0` a server has read.
 async fn rows_read(host: &Host) -> u64 {
     host.value(
         "SELECT COUNT_FETCH FROM performance_schema.table_io_waits_summary_by_table \
-         WHERE OBJECT_SCHEMA = 'large' AND OBJECT_NAME = 't0'",
+         WHERE OBJECT_SCHEMA = 'shop' AND OBJECT_NAME = 't0'",
     )
     .await
 }
@@ -100,60 +101,66 @@ async fn rows_read(host: &Host) -> u64 {
 #[ignore = "needs servers"]
 fn a_comparison_shows_its_progress_and_continues_after_a_restart_and_a_switchover() {
     run("comparison_resumed", async |sandbox| {
-        let cluster = Cluster::start(&sandbox, options(Past::None).set("*", "verify.automatic", false)).await;
-        let mut statements = vec![
-            "CREATE SCHEMA large".to_owned(),
-            "SET cte_max_recursion_depth = 20000".to_owned(),
-        ];
-        statements.extend((0..30).map(|number| {
-            format!(
-                "CREATE TABLE large.t{number} (n INT PRIMARY KEY, value TEXT) WITH RECURSIVE numbers (n) AS (SELECT 1 \
-                 UNION ALL SELECT n + 1 FROM numbers WHERE n < 10000) SELECT n, REPEAT('x', 200) AS value FROM numbers"
-            )
-        }));
-        cluster
-            .host("db1")
-            .execute(&statements.iter().map(String::as_str).collect::<Vec<_>>())
-            .await;
-
-        let bed = TestBed::of(cluster).await;
+        let bed = TestBed::start(&sandbox, options(Past::None).set("*", "verify.automatic", false)).await;
         let cluster = &bed.cluster;
-        let [db1, db3] = ["db1", "db3"].map(|name| cluster.host(name));
-        unlogged(cluster, "db3", "DELETE FROM large.t9 WHERE n = 5000").await;
+        let [db1, db2, db3] = ["db1", "db2", "db3"].map(|name| cluster.host(name));
+        db1.execute(&["CREATE SCHEMA shop"]).await;
+        for table in ["t0", "t1", "t2", "t3"] {
+            db1.execute(&[&format!(
+                "CREATE TABLE shop.{table} (id INT PRIMARY KEY) SELECT 1 AS id"
+            )])
+            .await;
+        }
         cluster
-            .hosts
-            .iter()
-            .for_each(|host| host.reload_with("verify.automatic", true));
+            .subcommand("db1", &["verify", "--schema", "shop"])
+            .await
+            .expect_code(0);
+        unlogged(cluster, "db3", "DELETE FROM shop.t3").await;
 
-        let has_read_t0 = |topology: &Value| topology["comparison"]["done"].as_u64() >= Some(2);
-        let first = cluster.wait_for_topology("a checkpoint", LIMIT, has_read_t0).await["comparison"].take();
+        // The locks hold the pass at a table. The first one lasts until a checkpoint is due.
+        let first_lock = db1.hold("LOCK TABLES shop.t1 WRITE").await;
+        let second_lock = db1.hold("LOCK TABLES shop.t2 WRITE").await;
+        db1.reload_with("verify.automatic", true);
+        shows(cluster, "db1 is comparing data: table 3 of 5: shop.t1").await;
+        tokio::time::sleep(Duration::from_secs(8)).await;
+        first_lock.disconnect().await.expect("the lock is released");
+
+        let has_read_t1 = |topology: &Value| topology["comparison"]["last"] == "shop.t1";
+        let pass = cluster.wait_for_topology("a checkpoint", LIMIT, has_read_t1).await["comparison"].take();
         let read = rows_read(db3).await;
-        assert!(read >= 10_000);
-        let status = cluster.subcommand("db2", &["status"]).await.stdout;
-        assert!(
-            status.contains("db1 is comparing data: table ") && status.contains("not been compared"),
-            "{status}"
-        );
+        assert!(read > 0);
 
         db1.kill(Kind::Agent);
         db1.start(Kind::Agent);
-        let has_advanced = |topology: &Value| topology["comparison"]["done"].as_u64() > first["done"].as_u64();
-        cluster
-            .wait_for_topology("the next checkpoint", LIMIT, has_advanced)
-            .await;
-        cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(0);
+        renewed(cluster, 5).await;
+        shows(cluster, "db1 is comparing data: table 4 of 5: shop.t2").await;
+        shows(cluster, "the rows have not been compared yet").await;
 
-        let status = wait_until_settled("the pass ends", LIMIT * 3, async || {
-            let status = cluster.subcommand("db2", &["status", "--json"]).await.json();
-            let has_ended = status["topology"]["comparison"].is_null();
-            has_ended.then_some(status).ok_or(String::new())
+        db1.reload_with("verify.automatic", false);
+        db2.reload_with("verify.automatic", true);
+        wait_for("db1 stops comparing", LIMIT, async || {
+            let agent = cluster.tree.get("agents/db1").await?.ok_or("it is absent")?;
+            agent["comparison"].is_null().then_some(()).ok_or(String::new())
         })
         .await;
-        assert_eq!(status["members"][0]["verified_at"], first["began"]);
+        second_lock.disconnect().await.expect("the lock is released");
+        cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(0);
+
+        let status = data_is(cluster, &["verified", "verified", "missing_rows"]).await;
+        assert_eq!(status["members"][0]["verified_at"], pass["began"]);
         assert_eq!(rows_read(db3).await, read, "the first table was read again");
-        data_is(cluster, &["verified", "verified", "missing_rows"]).await;
         bed.end().await;
     });
+}
+
+/// Waits until the text of `status` has `part`, however its lines are wrapped.
+async fn shows(cluster: &Cluster, part: &str) {
+    wait_until_settled(&format!("status says '{part}'"), LIMIT, async || {
+        let status = cluster.subcommand("db2", &["status"]).await.stdout;
+        let words: Vec<&str> = status.split_whitespace().collect();
+        words.join(" ").contains(part).then_some(()).ok_or(status)
+    })
+    .await;
 }
 
 #[test]

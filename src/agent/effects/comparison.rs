@@ -21,11 +21,11 @@ use mysql_ha_core::verification::schedule::{self, Due, Work};
 /// How often the need for a comparison is checked.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long the same comparison must be due before it starts. The members attach one by one after a role change.
+/// How long the same comparison must be due before it starts.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 
-/// The same for a recheck, which waits for an operator's repair.
-const RECHECK_DELAY: Duration = Duration::from_secs(15);
+/// The same for a recheck, which waits for an operator's repair, and while a replica may be about to attach.
+const LONG_SETTLE_TIME: Duration = Duration::from_secs(15);
 
 /// The delay doubles up to this while the same comparison stays due.
 const MAX_DELAY: Duration = Duration::from_secs(3600);
@@ -39,8 +39,8 @@ struct Planned {
 
 impl Planned {
     fn new(due: Due) -> Self {
-        let delay = if due.work == Work::Recheck {
-            RECHECK_DELAY
+        let delay = if due.work == Work::Recheck || due.leaves_out_replica {
+            LONG_SETTLE_TIME
         } else {
             SETTLE_TIME
         };

@@ -34,6 +34,8 @@ pub struct Due {
     pub members: Vec<String>,
     /// Those of them for whose sake it runs.
     pub needed: Vec<String>,
+    /// Some replica cannot be compared now. It would need a pass of its own later.
+    pub leaves_out_replica: bool,
 }
 
 /// Returns the comparison that the cluster needs now, if any. One that began before `outdated_before` is too old.
@@ -46,6 +48,9 @@ pub fn due(snapshot: &ClusterSnapshot, outdated_before: &Wall) -> Option<Due> {
 
     let mut members: Vec<String> = topology.members.keys().cloned().collect();
     members.retain(|name| can_be_compared(snapshot, topology, name));
+
+    let replicas = topology.members.keys().filter(|name| topology.writer() != Some(name));
+    let leaves_out_replica = members.len() < replicas.count();
 
     let mut needed = members.clone();
     needed.retain(|name| needs_pass(topology, name, outdated_before));
@@ -65,7 +70,12 @@ pub fn due(snapshot: &ClusterSnapshot, outdated_before: &Wall) -> Option<Due> {
         Work::NewPass
     };
 
-    (!needed.is_empty()).then_some(Due { work, members, needed })
+    (!needed.is_empty()).then_some(Due {
+        work,
+        members,
+        needed,
+        leaves_out_replica,
+    })
 }
 
 /// Returns whether a member replicates, and nobody is working on it.
