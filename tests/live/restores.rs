@@ -16,6 +16,8 @@ pub(super) const DUMP: &str = "mysqldump --all-databases --routines --events --s
 pub(super) fn options() -> ClusterOptions {
     ClusterOptions {
         own_accounts: true,
+        // A dump rounds the fixture's `FLOAT` values.
+        past: Some(support::past::Past::None),
         mysqld: light_mysqld(),
         ..lossless().standalone().long_lease()
     }

@@ -16,6 +16,7 @@ use super::sandbox::Sandbox;
 use super::test_bed::LIMIT;
 use super::writer::{Paused, Writer, WriterOptions};
 use super::written::Written;
+use crate::past::Past;
 
 /// The round trip time between the sites.
 const ROUND_TRIP: Duration = Duration::from_millis(20);
@@ -44,6 +45,8 @@ impl Sites {
 
         let east_options = ClusterOptions {
             name: "east".into(),
+            // Many standbys start from a dump, which rounds the fixture's `FLOAT` values.
+            past: east.past.or(Some(Past::None)),
             ..east
         };
         let west_options = ClusterOptions {
