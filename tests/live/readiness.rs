@@ -142,6 +142,7 @@ fn identical_filters_allow_switchover_and_failover() {
         let bed = TestBed::start(&sandbox, with_options(&filters)).await;
         let cluster = &bed.cluster;
         cluster.host("db1").execute(&["CREATE DATABASE scratch"]).await;
+        support::test_bed::data_is(cluster, &["verified"; 3]).await;
         let expected = [
             ("warn", "replication-filters", "replicate_ignore_db=scratch"),
             ("pass", "failover-ready", "filters"),

@@ -559,6 +559,11 @@ fn errant_transactions_from_before_adoption_are_reported() {
             &[("UUID:NUMBER", number)],
         )
         .await;
+
+        // The empty transaction has made only the GTIDs equal.
+        support::test_bed::data_is(&cluster, &["verified", "differs", "verified"]).await;
+        let accept = ["verify", "--accept", "written_by_hand"];
+        cluster.subcommand("db2", &accept).await.expect_code(0);
         at_rest(&cluster, "db1").await;
         cluster.subcommand("db2", &["promote", "db2"]).await.expect_code(0);
         at_rest(&cluster, "db2").await;

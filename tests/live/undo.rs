@@ -187,7 +187,8 @@ fn a_restore_outlasts_crashes_and_a_changed_password() {
 #[ignore = "needs root"]
 fn a_lagging_replica_hides_no_mistake_and_loses_no_row() {
     run("undo_lagging", async |sandbox| {
-        let bed = TestBed::start(&sandbox, options()).await;
+        // The automatic comparison would find the extra row, and `restore` would then not even start.
+        let bed = TestBed::start(&sandbox, options().set("*", "verify.automatic", false)).await;
         let cluster = &bed.cluster;
         let db1 = cluster.host("db1");
         let db3 = cluster.host("db3");
