@@ -1,6 +1,6 @@
 //! Runs MySQL's client programs as root. Their errors go to our standard error.
 
-use std::io::{BufRead, BufReader, BufWriter, Read, Write};
+use std::io::{self, Read};
 use std::process::{Command, ExitStatus, Stdio};
 
 use super::files::cannot;
@@ -34,31 +34,18 @@ pub(super) fn tool(program: &str, config: &Config) -> Result<Command, Message> {
     Ok(command)
 }
 
-/// Pipes SQL, which may be compressed, into the `mysql` client. Returns its last line that is not blank. It blocks the
-/// thread.
-pub(super) fn pipe(mut mysql: Command, sql: impl Read) -> Result<Vec<u8>, Message> {
+/// Pipes SQL, which may be compressed, into the `mysql` client. It blocks the thread.
+pub(super) fn pipe(mut mysql: Command, sql: impl Read) -> Result<(), Message> {
     mysql.args(["--comments", "--skip-reconnect"]).stdin(Stdio::piped());
     let mut child = mysql.spawn().map_err(cannot("run", "mysql"))?;
-    let input = BufWriter::new(child.stdin.take().expect("stdin is a pipe"));
-    let copied = copy_lines(sql, input);
+    let mut input = child.stdin.take().expect("stdin is a pipe");
+    let copied = decompressed(sql).and_then(|mut text| io::copy(&mut text, &mut input));
+    drop(input);
 
     // The client's own failure explains a broken pipe.
     check_exit("mysql", child.wait().map_err(cannot("run", "mysql"))?)?;
-    copied.map_err(|error| format!("cannot pass on the SQL: {error}").into())
-}
-
-fn copy_lines(from: impl Read, mut to: impl Write) -> std::io::Result<Vec<u8>> {
-    let mut last = Vec::new();
-    for line in BufReader::new(decompressed(from)?).split(b'\n') {
-        let line = line?;
-        to.write_all(&line)?;
-        to.write_all(b"\n")?;
-        if !line.trim_ascii().is_empty() {
-            last = line;
-        }
-    }
-    to.flush()?;
-    Ok(last)
+    copied.map_err(|error| format!("cannot pass on the SQL: {error}"))?;
+    Ok(())
 }
 
 pub(super) fn check_exit(program: &str, status: ExitStatus) -> Result<(), Message> {

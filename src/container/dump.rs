@@ -17,6 +17,8 @@ use super::plan::{self, Load, Progress, Volume};
 use super::state::Phase;
 use super::volume::{self, Lock};
 use crate::config::Config;
+use crate::mysql::dump::loader::{Loader, Logging};
+use crate::mysql::dump::text::Text;
 use crate::operations::session;
 use crate::os::runtime::exit::{Exit, SubcommandError, refused, usage};
 use mysql_ha_core::model::message::Message;
@@ -119,16 +121,35 @@ async fn load_into(config: &Config, volume: &Volume) -> Result<(), Message> {
     root.run("SET GLOBAL event_scheduler=OFF").await?;
     root.allow_administrators().await?;
 
-    let mut mysql = client::tool("mysql", config)?;
-    mysql.arg("--binary-mode");
-    let last_line = client::pipe(mysql, io::stdin()).map_err(|why| why.context("the dump has an error"))?;
-    // A broken connection looks like the end of the input.
-    if !last_line.starts_with(LAST_LINE.as_bytes()) {
-        return Err(format!("the dump does not end with '{LAST_LINE}'").into());
-    }
+    let admin = accounts::root_target(config, &Password::Root.in_use()?);
+    let mut loader = Loader::start(&admin, Logging::AsInDump, None).map_err(|error| error.message())?;
+    let sent = send_input(&mut loader);
+    // The client's own failure explains a broken pipe.
+    loader
+        .finish()
+        .map_err(|error| error.message().context("the dump has an error"))?;
+    sent?;
 
     let mut statements = vec!["FLUSH LOCAL PRIVILEGES".to_owned()];
     statements.extend(accounts::restore_root(&Password::Root.in_use()?));
     root.change_unlogged(&statements).await?;
     volume::save(&volume.in_phase(Phase::Restored))
+}
+
+/// Passes the dump on standard input to `loader`. Fails if it ends early, which is how a broken connection looks.
+fn send_input(loader: &mut Loader) -> Result<(), Message> {
+    let mut text = Text::new(io::stdin()).map_err(|error| error.message())?;
+    let mut is_complete = false;
+
+    while let Some(piece) = text.next().map_err(|error| error.message())? {
+        if piece.starts_line && !piece.bytes.trim_ascii().is_empty() {
+            is_complete = piece.bytes.starts_with(LAST_LINE.as_bytes());
+        }
+        loader.write(piece.bytes).map_err(|error| error.message())?;
+    }
+
+    if !is_complete {
+        return Err(format!("the dump does not end with '{LAST_LINE}'").into());
+    }
+    Ok(())
 }

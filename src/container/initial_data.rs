@@ -100,5 +100,5 @@ pub(super) fn run_file(config: &Config, file: &Path) -> Result<(), Message> {
     if let Some(database) = variable("MYSQL_DATABASE") {
         mysql.arg(format!("--database={database}"));
     }
-    client::pipe(mysql, File::open(file).map_err(cannot("read", file))?).map(drop)
+    client::pipe(mysql, File::open(file).map_err(cannot("read", file))?)
 }

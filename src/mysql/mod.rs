@@ -10,9 +10,10 @@
 //! | `peer` | reaches, identifies, asks and fences other servers |
 //! | [`facts`] | reads a server's state |
 //! | [`admin`] | privileges, the checks before a clone, `init`, `rotate` and `leave` |
-//! | `checksum` | digests of rows, definitions and accounts for `verify` |
+//! | `checksum` | digests of rows, definitions and accounts for `verify` and `restore` |
 //! | [`fencing`] | makes the local server unable to commit |
 //! | [`actions`] | executes the controller's actions |
+//! | `dump` | reads and loads the output of `mysqldump` |
 //! | `restore` | reads other members' logs, and erases and replays the local server |
 //! | [`probe`] | health probes, the heartbeat, rehearsals and the certificate |
 //!
@@ -23,6 +24,7 @@ pub mod actions;
 pub mod admin;
 pub(crate) mod checksum;
 pub mod connection;
+pub(crate) mod dump;
 pub mod facts;
 pub mod fencing;
 pub(crate) mod peer;
