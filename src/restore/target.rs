@@ -1,8 +1,9 @@
 //! The point to which a restore goes, and the times that an operator types.
 
-use jiff::civil::{Date, DateTime, Time};
+use jiff::civil::Date;
+use jiff::fmt::temporal::Pieces;
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, ZonedDateTime};
+use jiff::{Span, Timestamp, ZonedDateTime};
 
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::message::Message;
@@ -32,9 +33,9 @@ impl TargetError {
     pub(crate) fn message(&self) -> Message {
         match self {
             Self::NotATime => Message::new("not a time")
-                .with_hint("write 14:05 for today, '2027-01-31 14:05:30', or 2027-01-31T14:05:30Z"),
+                .with_hint("write 14:05 for today, '10 minutes ago', '2027-01-31 14:05:30', or 2027-01-31T14:05:30Z"),
             Self::NotATarget => Message::new("neither a time nor one GTID")
-                .with_hint("write 14:05 for today, '2027-01-31 14:05:30', or UUID:NUMBER"),
+                .with_hint("write 14:05 for today, '10 minutes ago', '2027-01-31 14:05:30', or UUID:NUMBER"),
             Self::Ambiguous => Message::new("the clocks were changed at that time")
                 .with_hint("add the date and the offset, as in 2026-10-25T02:30+02:00"),
         }
@@ -68,35 +69,49 @@ pub(crate) fn parse_time(text: &str) -> Result<Timestamp, TargetError> {
 
 /// Parses a time, and takes a missing date or time zone from `now`.
 fn time_as_of(text: &str, now: &ZonedDateTime) -> Result<Timestamp, TargetError> {
-    if let Ok(time) = text.parse() {
-        return Ok(time);
+    let text = text.trim();
+    if let Ok(span) = text.parse::<Span>()
+        && text.ends_with("ago")
+    {
+        let time = now.checked_add(span).map_err(|_| TargetError::NotATime)?;
+        return Ok(time.timestamp());
+    }
+    if let Ok(time) = text.parse::<ZonedDateTime>() {
+        return Ok(time.timestamp());
     }
 
-    let local = parse_local(text, now.date()).ok_or(TargetError::NotATime)?;
-    now.time_zone()
-        .to_ambiguous_timestamp(local)
+    let has_date = text
+        .split([':', ' ', 'T'])
+        .next()
+        .is_some_and(|start| start.contains('-'));
+    let written = if has_date {
+        text.to_owned()
+    } else {
+        with_date(text, now.date())?
+    };
+    let pieces = Pieces::parse(&written).map_err(|_| TargetError::NotATime)?;
+    if pieces.time_zone_annotation().is_some() {
+        return Err(TargetError::NotATime);
+    }
+
+    // Where the offset is another one, so may the date be.
+    let zone = pieces
+        .to_numeric_offset()
+        .map_or(now.time_zone().clone(), TimeZone::fixed);
+    let date = if has_date {
+        pieces.date()
+    } else {
+        zone.to_datetime(now.timestamp()).date()
+    };
+    zone.to_ambiguous_timestamp(date.to_datetime(pieces.time().unwrap_or_default()))
         .unambiguous()
         .map_err(|_| TargetError::Ambiguous)
 }
 
-/// Parses a time without an offset. A time of day is on `today`. Returns `None` for any other text.
-fn parse_local(text: &str, today: Date) -> Option<DateTime> {
-    // Check the form first. The parser of `Time` would ignore an offset, and take a transaction's number for hours and
-    // minutes.
-    let is_time_character = |character: char| character.is_ascii_digit() || ":.".contains(character);
-    let is_time_of_day = text.contains(':') && text.chars().all(is_time_character);
-    if is_time_of_day {
-        // Pad 9:05 to 09:05.
-        let time: Time = format!("{text:0>5}").parse().ok()?;
-        return Some(today.to_datetime(time));
-    }
-
-    let has_date = text.contains('-');
-    let has_zone_name = text.contains('[');
-    if !has_date || has_zone_name {
-        return None;
-    }
-    text.parse().ok()
+/// Puts a date before a time of day, and pads 9:05 to 09:05. A bare number is no time.
+fn with_date(time: &str, date: Date) -> Result<String, TargetError> {
+    let (hours, rest) = time.split_once(':').ok_or(TargetError::NotATime)?;
+    Ok(format!("{date}T{hours:0>2}:{rest}"))
 }
 
 /// Writes a time in this host's time zone, in a form that [`parse_time`] reads.
@@ -125,12 +140,18 @@ mod tests {
             "2027-01-31 09:05",
             "2027-01-31T08:05Z",
             "2027-01-31 10:05:00+02:00",
+            "2027-01-31 08:05Z",
+            "8:05Z",
+            "06:05-02:00",
+            "595 minutes ago",
+            "9h 55m ago",
         ] {
             assert_eq!(time(text).as_deref(), Ok("2027-01-31T08:05:00Z"), "{text}");
         }
-        for text in ["", "1405", "20270131", "14:05+02:00", "14:05-02:00", "yesterday"] {
+        for text in ["", "1405", "20270131", "10 minutes", "25:00", "yesterday"] {
             assert_eq!(time(text), Err(TargetError::NotATime), "{text}");
         }
+        assert_eq!(time("02:45+09:00").as_deref(), Ok("2027-01-31T17:45:00Z"));
         assert_eq!(time("2026-10-25 02:30"), Err(TargetError::Ambiguous));
     }
 
