@@ -226,7 +226,12 @@ async fn zookeeper(config: &Config, report: &mut Report, server: Option<&mut Ser
     };
 
     let snapshot = tree.now();
-    if is_silenced(&snapshot, &config.name) {
+    if let Some(failure) = findings::failed_restore(&snapshot, &config.name) {
+        report.fail("restore", failure, "see 'mysql-ha-agent status'");
+    } else if snapshot.restore_of(&config.name).is_some() {
+        let state = findings::restore(&snapshot, &config.name);
+        report.warn("maintenance", state, "see 'mysql-ha-agent status'");
+    } else if is_silenced(&snapshot, &config.name) {
         report.warn(
             "maintenance",
             "this member is in maintenance",

@@ -8,6 +8,7 @@
 //! | [`home`] | records the address that tells this host from a copy of it |
 //! | [`fingerprint`] | shows which secrets a process has loaded |
 //! | [`reload`] | rereads the configuration on SIGHUP |
+//! | [`saved_rows`] | saves the rows that only this server has, before it is erased |
 //!
 //! The guard depends on this module, so it must not use ZooKeeper.
 
@@ -16,4 +17,5 @@ pub(crate) mod fingerprint;
 pub(crate) mod home;
 pub(crate) mod mysqld;
 pub(crate) mod reload;
+pub(crate) mod saved_rows;
 pub(crate) mod target;

@@ -89,8 +89,8 @@ pub(crate) async fn on(
     await_replica_reports(&mut tree, name).await;
 
     let snapshot = tree.now();
-    if let Some(restore) = snapshot.restore_of(name) {
-        return Err(refused(findings::restore(name, Some(restore)).context(name)));
+    if snapshot.restore_of(name).is_some() {
+        return Err(refused(findings::restore(&snapshot, name).context(name)));
     }
     let needs = args.needs(&snapshot, name);
     let check = |snapshot: &ClusterSnapshot| check_replica(snapshot, name, needs);

@@ -214,9 +214,7 @@ pub(crate) fn check_not_a_copy(config: &Config) -> Result<(), SubcommandError> {
 /// Fails while `restore` controls the server of the member `name`.
 pub(crate) fn check_not_restoring(snapshot: &ClusterSnapshot, name: &str) -> Result<(), SubcommandError> {
     match snapshot.restore_of(name) {
-        Some(restore) if restore.phase.owns_server() => {
-            Err(refused(findings::restore(name, Some(restore)).context(name)))
-        }
+        Some(restore) if restore.phase.owns_server() => Err(refused(findings::restore(snapshot, name).context(name))),
         _ => Ok(()),
     }
 }

@@ -9,14 +9,16 @@ use super::error::RestoreError;
 use super::restorer::Restorer;
 use super::sources::Source;
 use crate::mysql::restore::logs::Position;
+use crate::operations::promote::request::asked_by;
 use crate::operations::session;
 use crate::os::clock;
 use mysql_ha_core::admin::restore as rules;
 use mysql_ha_core::findings;
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::message::Message;
-use mysql_ha_core::model::records::{Restore, RestorePhase};
+use mysql_ha_core::model::records::{Restore, RestorePhase, WentBack};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::model::unknown::UnknownFields;
 
 /// How long the primary gets to step down. The rest of the core's `WRITE_STOP_LIMIT` is left for the archive.
 pub(super) const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -75,6 +77,13 @@ impl Cutover {
         restore: &Restore,
         recipients: &BTreeSet<String>,
     ) -> Result<(), RestoreError> {
+        let node = session::node_config(restorer.config, "restore")?;
+        let origin = WentBack {
+            by: asked_by(restorer.config, None),
+            boot_id: node.boot_id.clone(),
+            stopping_since_ns: clock::now().0,
+            unknown: UnknownFields::default(),
+        };
         self.stop_writes(restorer, restore).await?;
         restorer.say("the writes are stopped");
 
@@ -84,7 +93,6 @@ impl Cutover {
 
         check_at_target(restorer, restore).await?;
 
-        let node = session::node_config(restorer.config, "restore")?;
         let lost = old_primary.logs.executed.subtract(&restore.gtids);
         restorer
             .commit(|cluster| {
@@ -96,6 +104,7 @@ impl Cutover {
                     &server,
                     lost.clone(),
                     recipients.clone(),
+                    origin.clone(),
                     clock::wall(),
                 );
                 Ok(ops)

@@ -1,4 +1,4 @@
-//! Reads which objects a logged statement creates or drops.
+//! Reads which objects a logged statement creates, changes or drops.
 
 use mysql_ha_client::lexer::{Lexer, Token};
 
@@ -20,10 +20,53 @@ const OTHER_KINDS: [&str; 8] = [
     "TABLES",
 ];
 
+/// The words between the verb of a statement that writes rows, and its table.
+const ROW_OPTIONS: [&str; 8] = [
+    "LOW_PRIORITY",
+    "HIGH_PRIORITY",
+    "DELAYED",
+    "QUICK",
+    "IGNORE",
+    "INTO",
+    "FROM",
+    "TABLE",
+];
+
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Effect {
     Creates(Object),
+    /// Changes the definition, or rows that the log does not have.
+    Changes(Object),
     Drops(Object),
+    /// The log does not show whether the object existed.
+    MayDrop(Object),
+}
+
+impl Effect {
+    pub(super) fn object(&self) -> &Object {
+        let (Self::Creates(object) | Self::Changes(object) | Self::Drops(object) | Self::MayDrop(object)) = self;
+        object
+    }
+}
+
+/// Returns the words of a statement about accounts, unquoted and in lower case. Empty for any other statement.
+pub(super) fn account_words(text: &str) -> Vec<String> {
+    let mut tokens = Tokens {
+        rest: split(text).into_iter().peekable(),
+        schema: "",
+    };
+
+    let is_about_accounts = match tokens.keyword(&["GRANT", "REVOKE", "CREATE", "DROP", "RENAME", "ALTER", "SET"]) {
+        Some("GRANT" | "REVOKE") => true,
+        Some(_) => tokens.keyword(&["USER", "ROLE", "PASSWORD", "DEFAULT"]).is_some(),
+        None => false,
+    };
+    if !is_about_accounts {
+        return Vec::new();
+    }
+
+    let words = std::iter::from_fn(|| tokens.identifier());
+    words.map(|word| word.to_lowercase()).collect()
 }
 
 /// Returns the effects of a statement, in order. A rename drops one object and creates another.
@@ -40,38 +83,88 @@ fn parse(text: &str, schema: &str, has_changed_something: bool) -> Option<Vec<Ef
         rest: split(text).into_iter().peekable(),
         schema,
     };
-    let operation = tokens.keyword(&["CREATE", "DROP", "RENAME", "ALTER"])?;
-    let kind = tokens.skip_to(&[KINDS.as_slice(), &OTHER_KINDS].concat())?;
-
-    // MySQL logs a statement with `IF [NOT] EXISTS` even if it does nothing.
-    if tokens.keyword(&["IF"]).is_some() {
-        tokens.skip_to(&["EXISTS"])?;
-        if !has_changed_something || kind == "USER" {
-            return None;
-        }
+    if tokens
+        .keyword(&["TRUNCATE", "INSERT", "REPLACE", "UPDATE", "DELETE"])
+        .is_some()
+    {
+        while tokens.keyword(&ROW_OPTIONS).is_some() {}
+        return Some(vec![Effect::Changes(tokens.object("TABLE")?)]);
     }
 
+    let operation = tokens.keyword(&["CREATE", "DROP", "RENAME", "ALTER"])?;
+    let kind = match tokens.skip_to(&[KINDS.as_slice(), &OTHER_KINDS].concat())? {
+        "DATABASE" => "SCHEMA",
+        "TABLES" => "TABLE",
+        kind => kind,
+    };
+
+    // MySQL logs a statement with `IF [NOT] EXISTS` even if it does nothing.
+    let is_conditional = tokens.keyword(&["IF"]).is_some();
+    if is_conditional {
+        tokens.skip_to(&["EXISTS"])?;
+    }
+    let is_certain = !is_conditional || (has_changed_something && kind != "USER");
+
     match (operation, kind) {
-        ("CREATE", _) => Some(vec![Effect::Creates(tokens.object(kind)?)]),
-        ("DROP", _) => parse_drops(&mut tokens, kind),
-        ("ALTER", "TABLE" | "EVENT") => {
-            let old = tokens.object(kind)?;
-            let new = tokens.new_name(kind)?;
-            Some(vec![Effect::Drops(old), Effect::Creates(new)])
+        (_, "INDEX") => {
+            tokens.skip_to(&["ON"])?;
+            Some(vec![Effect::Changes(tokens.object("TABLE")?)])
         }
-        ("RENAME", "TABLE" | "TABLES") => parse_renames(&mut tokens),
+        ("CREATE", _) if is_certain => Some(vec![Effect::Creates(tokens.object(kind)?)]),
+        ("DROP", _) => {
+            let objects = parse_list(&mut tokens, kind)?;
+            let all_existed = is_certain && (!is_conditional || objects.len() == 1);
+            let effect = if all_existed { Effect::Drops } else { Effect::MayDrop };
+            Some(objects.into_iter().map(effect).collect())
+        }
+        ("ALTER", _) => parse_alter(&mut tokens, kind),
+        ("RENAME", "TABLE") => parse_renames(&mut tokens),
         _ => None,
     }
 }
 
 /// Parses the list `a, b, …` of a `DROP` statement. Returns `None` if it is malformed.
-fn parse_drops(tokens: &mut Tokens<'_>, kind: &str) -> Option<Vec<Effect>> {
-    let mut effects = Vec::new();
+fn parse_list(tokens: &mut Tokens<'_>, kind: &str) -> Option<Vec<Object>> {
+    let mut objects = Vec::new();
     loop {
-        effects.push(Effect::Drops(tokens.object(kind)?));
+        objects.push(tokens.object(kind)?);
         if tokens.keyword(&[","]).is_none() {
-            return Some(effects);
+            return Some(objects);
         }
+    }
+}
+
+/// Parses an `ALTER` statement from the object's name on.
+fn parse_alter(tokens: &mut Tokens<'_>, kind: &str) -> Option<Vec<Effect>> {
+    const SCHEMA_OPTIONS: [&str; 6] = ["DEFAULT", "CHARACTER", "CHARSET", "COLLATE", "ENCRYPTION", "READ"];
+
+    if kind == "SCHEMA" && tokens.keyword(&SCHEMA_OPTIONS).is_some() {
+        return Some(vec![Effect::Changes(schema_object(tokens.schema))]);
+    }
+
+    let object = tokens.object(kind)?;
+    while let Some(clause) = tokens.skip_to(&["RENAME", "WITH", "DO"]) {
+        match (kind, clause) {
+            ("TABLE" | "EVENT", "RENAME") if tokens.keyword(&["COLUMN", "INDEX", "KEY"]).is_none() => {
+                tokens.keyword(&["TO", "AS"]);
+                return Some(vec![Effect::Drops(object), Effect::Creates(tokens.object(kind)?)]);
+            }
+            // `EXCHANGE PARTITION p WITH TABLE other`.
+            ("TABLE", "WITH") if tokens.keyword(&["TABLE"]).is_some() => {
+                return Some(vec![Effect::Changes(object), Effect::Changes(tokens.object(kind)?)]);
+            }
+            ("EVENT", "DO") => break,
+            _ => {}
+        }
+    }
+    Some(vec![Effect::Changes(object)])
+}
+
+fn schema_object(name: &str) -> Object {
+    Object {
+        kind: "SCHEMA".to_owned(),
+        schema: name.to_owned(),
+        name: name.to_owned(),
     }
 }
 
@@ -166,6 +259,9 @@ impl Tokens<'_> {
     fn object(&mut self, kind: &str) -> Option<Object> {
         let mut schema = self.schema.to_owned();
         let mut name = self.identifier()?;
+        if kind == "SCHEMA" {
+            return Some(schema_object(&name));
+        }
 
         let is_qualified = self.keyword(&["."]).is_some();
         if is_qualified {
@@ -179,18 +275,6 @@ impl Tokens<'_> {
             name,
         })
     }
-
-    /// Finds the `RENAME` clause that renames the object itself, and returns the new name. `None` if there is none.
-    fn new_name(&mut self, kind: &str) -> Option<Object> {
-        loop {
-            self.skip_to(&["RENAME"])?;
-            let renames_a_part = self.keyword(&["COLUMN", "INDEX", "KEY"]).is_some();
-            if !renames_a_part {
-                self.keyword(&["TO", "AS"]);
-                return self.object(kind);
-            }
-        }
-    }
 }
 
 #[cfg(test)]
@@ -201,7 +285,9 @@ mod tests {
         let effects = parse(text, "app", has_changed_something).unwrap_or_default();
         let words = effects.iter().map(|effect| match effect {
             Effect::Creates(object) => format!("+{object}"),
+            Effect::Changes(object) => format!("~{object}"),
             Effect::Drops(object) => format!("-{object}"),
+            Effect::MayDrop(object) => format!("?{object}"),
         });
         Vec::from_iter(words).join(", ")
     }
@@ -217,7 +303,16 @@ mod tests {
                 "CREATE TABLE IF NOT EXISTS other . `a``b` LIKE audit",
                 "+table other.a`b",
             ),
-            ("CREATE INDEX event ON audit (id)", "+index app.event"),
+            ("CREATE INDEX event ON audit (id)", "~table app.audit"),
+            ("truncate audit", "~table app.audit"),
+            ("DELETE QUICK FROM other.audit WHERE id = 1", "~table other.audit"),
+            ("DROP TABLE IF EXISTS a, b", "?table app.a, ?table app.b"),
+            ("DROP DATABASE shop", "-schema shop.shop"),
+            ("ALTER DATABASE CHARSET latin1", "~schema app.app"),
+            (
+                "ALTER TABLE a EXCHANGE PARTITION p WITH TABLE b",
+                "~table app.a, ~table app.b",
+            ),
             (
                 "CREATE DEFINER=`user`@`%` PROCEDURE `p`() CREATE TABLE audit (id INT)",
                 "+procedure app.p",
@@ -230,7 +325,7 @@ mod tests {
                 "ALTER TABLE a RENAME COLUMN x TO audit, RENAME TO b",
                 "-table app.a, +table app.b",
             ),
-            ("ALTER TABLE a RENAME KEY x TO audit", ""),
+            ("ALTER TABLE a RENAME KEY x TO audit", "~table app.a"),
             (
                 "RENAME TABLE a TO b",
                 "-table app.a, +table app.b, -view app.a, +view app.b",

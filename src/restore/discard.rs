@@ -12,11 +12,12 @@ use tokio::time::{Instant, sleep};
 use super::archive::Archive;
 use super::cutover::{Cutover, STEP_DOWN_TIMEOUT, check_at_target};
 use super::error::RestoreError;
-use super::plan::check_omitted;
+use super::proof;
 use super::recipients::{OtherMember, await_cluster, check_others};
 use super::restorer::{Restorer, exit_on_interrupt};
 use super::sources::Sources;
-use crate::operations::session;
+use super::words::list;
+use crate::operations::{Reporter, session};
 use crate::os::mysqld::datadir;
 use crate::os::systemd::systemctl::Systemctl;
 use mysql_ha_core::admin::restore as rules;
@@ -26,7 +27,6 @@ use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{Restore, RestorePhase};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
-use mysql_ha_core::verification::unverified;
 
 /// How long mysqld gets to restart. A shutdown after a large load flushes many pages.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(1800);
@@ -47,8 +47,11 @@ pub(super) async fn run(restorer: &mut Restorer<'_>) -> Result<String, RestoreEr
     let sources = Sources::read(restorer.config, &restorer.cluster()).await?;
     let source = sources.most_complete(&restore.gtids);
     let unsaved = source.logs.purged.subtract(&restore.gtids);
-    check_losses(restorer, &restore, &unsaved)?;
+    check_unsaved(restorer, &unsaved)?;
     let others = check_others(restorer).await?;
+
+    let kept = restore.gtids.union(&unsaved);
+    let compared = check_data(restorer, &restore, &kept).await?;
 
     let later = sources.present.subtract(&restore.gtids);
     let own_uuid = restorer.server_uuid().await?;
@@ -56,7 +59,7 @@ pub(super) async fn run(restorer: &mut Restorer<'_>) -> Result<String, RestoreEr
     let directory = restorer.config.state_dir.join("discarded");
 
     let steps = describe_steps(restorer.name(), needs_new_uuid, &directory, &others);
-    if let Some(dry_run) = restorer.begin_unless_dry_run(&summarize(&restore, &later), &steps) {
+    if let Some(dry_run) = restorer.begin_unless_dry_run(&summarize(&restore, &later, &compared), &steps) {
         return Ok(dry_run);
     }
 
@@ -65,7 +68,7 @@ pub(super) async fn run(restorer: &mut Restorer<'_>) -> Result<String, RestoreEr
     }
     restorer.record(&restore, RestorePhase::Ready).await?;
 
-    let mut archive = Archive::create(&directory, &restore.gtids.union(&unsaved))?;
+    let mut archive = Archive::create(&directory, &kept)?;
     archive.extend(source, None, restorer.reporter).await?;
 
     cut_over(restorer, &restore, archive, &directory).await?;
@@ -73,9 +76,10 @@ pub(super) async fn run(restorer: &mut Restorer<'_>) -> Result<String, RestoreEr
 }
 
 /// Tells the operator what it means to discard the `later` transactions.
-fn summarize(restore: &Restore, later: &GtidSet) -> String {
+fn summarize(restore: &Restore, later: &GtidSet, compared: &str) -> String {
     format!(
         "The cluster will go back to {}.\n\
+         {compared}\n\
          That DISCARDS all later writes to all tables: {} transaction(s) so far, heartbeats included.\n\
          Until the first clone ends, commits wait for no replica, and there is no failover.",
         restore.target,
@@ -174,6 +178,12 @@ async fn check_restored(restorer: &mut Restorer<'_>) -> Result<Restore, RestoreE
         return Err(RestoreError::obstacle(format!("{name} has no restored data"), hint));
     };
 
+    if !restore.schemas.is_empty() {
+        let problem = format!("the backup has only {}", list(&restore.schemas, ", "));
+        let hint = "copy the rows back, or restore a dump with --all-databases";
+        return Err(RestoreError::obstacle(problem, hint));
+    }
+
     match restore.phase {
         RestorePhase::Ready => {}
         // The checks and the archive take too long to repeat them without a primary.
@@ -182,7 +192,7 @@ async fn check_restored(restorer: &mut Restorer<'_>) -> Result<Restore, RestoreE
             restorer.wait_for(|cluster| rules::check_replica(cluster, name)).await?;
         }
         RestorePhase::StoppingWrites { .. } => {}
-        _ => return Err(findings::restore(name, Some(&restore)).into()),
+        _ => return Err(findings::stopped_restore(name, &restore).into()),
     }
 
     let cluster = restorer.cluster();
@@ -203,34 +213,35 @@ async fn check_restored(restorer: &mut Restorer<'_>) -> Result<Restore, RestoreE
     Ok(restore)
 }
 
-/// Fails if anything would be neither in the restored data nor in the archive, unless the operator accepts that.
-fn check_losses(restorer: &Restorer<'_>, restore: &Restore, unsaved: &GtidSet) -> Result<(), Message> {
-    let mut losses = Vec::new();
-    if !unsaved.is_empty() {
-        losses.push(format!(
-            "{} later transaction(s) are in no member's logs, and cannot be saved",
-            unsaved.count()
-        ));
+/// Fails if some later transactions cannot be saved, unless the operator accepts that.
+fn check_unsaved(restorer: &Restorer<'_>, unsaved: &GtidSet) -> Result<(), Message> {
+    if unsaved.is_empty() {
+        return Ok(());
     }
 
-    let cluster = restorer.cluster();
-    let topology = findings::topology(&cluster)?;
-    if let Some(why) = unverified::unlogged_since(topology, restore.backup_at.as_ref()) {
-        losses.push(format!("the logs may not have every write since the backup: {why}"));
+    let count = unsaved.count();
+    let problem = format!("{count} later transaction(s) are in no member's logs, and cannot be saved");
+    refuse_or_warn(restorer, problem.into())
+}
+
+/// Fails unless the restored data is proven, or the operator accepts it as it is. Returns what was compared.
+async fn check_data(restorer: &Restorer<'_>, restore: &Restore, kept: &GtidSet) -> Result<String, RestoreError> {
+    let verdict = proof::prove(restorer, restore, kept).await?;
+    if let Some(objection) = verdict.objection(restorer.name()) {
+        let hint =
+            "to keep the present data, copy only the rows that you need, and run 'mysql-ha-agent restore --rejoin'";
+        refuse_or_warn(restorer, objection.with_hint(hint))?;
     }
-    if let Err(finding) = check_omitted(restorer, &restore.omitted) {
-        losses.push(finding.text().to_owned());
+    Ok(verdict.summary())
+}
+
+/// Fails with a `loss` of data, or only warns of it with `--allow-data-loss`.
+fn refuse_or_warn(restorer: &Restorer<'_>, loss: Message) -> Result<(), Message> {
+    if !restorer.options.allow_data_loss {
+        return Err(loss.with_hint("to go back anyway, take a backup of the primary, and then add --allow-data-loss"));
     }
 
-    if !losses.is_empty() && !restorer.options.allow_data_loss {
-        return Err(
-            Message::new(losses.join("; ")).with_hint("take a backup of the primary, and then add --allow-data-loss")
-        );
-    }
-
-    for loss in &losses {
-        restorer.reporter.note(&format!("warning: {loss}"));
-    }
+    restorer.reporter.note(&format!("warning: {}", loss.text()));
     Ok(())
 }
 

@@ -1,16 +1,20 @@
-//! `restore --find`: lists the transactions that touched a table.
+//! `restore --find`: lists the transactions that touched a table or a schema.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::fmt;
 
 use jiff::{SignedDuration, Timestamp};
 use serde::Serialize;
 
+use super::ddl;
 use super::error::RestoreError;
 use super::sources::{Source, Sources};
 use super::target::show_time;
-use super::words::mentions;
+use super::words::{list, mentions};
 use crate::config::Config;
+use crate::mysql::connection::LazyConnection;
+use crate::mysql::restore::compressed::{self, Listing};
 use crate::mysql::restore::logs::{Part, Statement, Transaction};
 use crate::operations::{Reporter, session};
 use crate::os::runtime::exit::{SubcommandError, usage};
@@ -23,8 +27,28 @@ const DEFAULT_SPAN: SignedDuration = SignedDuration::from_hours(1);
 /// Commit times are out of order by as much as the clocks of two primaries differ.
 const CLOCK_SKEW: SignedDuration = SignedDuration::from_secs(10);
 
+/// What `--find` looks for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Scope {
+    pub schema: String,
+    /// `None` for all of the schema.
+    pub table: Option<String>,
+}
+
+impl Scope {
+    fn contains(&self, name: &TableName) -> bool {
+        name.schema == self.schema && self.table.as_ref().is_none_or(|table| *table == name.table)
+    }
+}
+
+impl fmt::Display for Scope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.schema, self.table.as_deref().unwrap_or("*"))
+    }
+}
+
 pub(crate) struct Options {
-    pub table: TableName,
+    pub scope: Scope,
     pub since: Option<Timestamp>,
     pub until: Option<Timestamp>,
     /// The maximum number of transactions to list. If more match, the largest are chosen.
@@ -42,6 +66,8 @@ pub(crate) struct Report {
     /// How many transactions touched the table.
     total: usize,
     transactions: Vec<Match>,
+    #[serde(skip)]
+    is_whole_schema: bool,
 }
 
 #[derive(Serialize)]
@@ -50,7 +76,9 @@ struct Match {
     time: String,
     /// Such as `UPDATE` or `DROP`.
     kinds: BTreeSet<&'static str>,
-    /// The rows that it changed in this table. `None` if the log does not say, as for DDL.
+    /// The tables that it touched, as far as the log says.
+    tables: BTreeSet<String>,
+    /// The rows that it changed in them. `None` if the log does not say, as for DDL.
     rows: Option<u64>,
     /// The size of the whole transaction in the log.
     bytes: u64,
@@ -73,7 +101,7 @@ impl Match {
         let Self { gtid, time, bytes, .. } = self;
         let kinds = Vec::from_iter(self.kinds.iter().copied()).join(",");
         let rows = self.rows.map_or("-".to_owned(), |rows| rows.to_string());
-        format!("{gtid:width$}  {time:32}  {kinds:13}  {rows:>9}  {bytes:>11}\n")
+        format!("{gtid:width$}  {time:32}  {kinds:13}  {rows:>9}  {bytes:>11}")
     }
 }
 
@@ -122,12 +150,13 @@ impl Search<'_> {
     async fn run(&self, sources: &Sources) -> Result<Report, RestoreError> {
         let source = sources.most_complete(&GtidSet::new());
         let mut report = Report {
-            table: self.options.table.to_string(),
+            table: self.options.scope.to_string(),
             source: source.name.clone(),
             since: show_time(self.since),
             until: show_time(self.until),
             total: 0,
             transactions: Vec::new(),
+            is_whole_schema: self.options.scope.table.is_none(),
         };
 
         self.read(source, &GtidSet::new(), &mut report).await?;
@@ -145,9 +174,14 @@ impl Search<'_> {
 
     /// Adds the matches in the logs of `source`, except for the transactions that were `seen` elsewhere.
     async fn read(&self, source: &Source, seen: &GtidSet, report: &mut Report) -> Result<(), RestoreError> {
-        let Options { table, limit, .. } = self.options;
+        let Options { scope, limit, .. } = self.options;
         let start = source.logs.position_at(self.since).await?;
         let mut reader = source.logs.read(&start).await?;
+
+        let mut conn = LazyConnection::new(source.target.clone());
+        let is_wanted = |transaction: &Transaction| {
+            (self.since..=self.until).contains(&transaction.committed) && !seen.contains(&transaction.gtid)
+        };
 
         let mut current: Option<Transaction> = None;
         while let Some(entry) = reader.next().await? {
@@ -161,22 +195,31 @@ impl Search<'_> {
                 if report.transactions.len() / 2 > *limit {
                     report.keep_largest(*limit);
                 }
+
+                let position = reader.position();
+                if let Some(listing) = compressed::list(&mut conn, &position, &next).await? {
+                    if is_wanted(&next) {
+                        report.add_listing(&next, &listing, scope);
+                    }
+                    reader = source.logs.read(&position.after(&next)).await?;
+                }
                 current = Some(next);
                 continue;
             }
 
-            let Some(transaction) = &current else {
+            let Some(transaction) = current.as_ref().filter(|transaction| is_wanted(transaction)) else {
                 continue;
             };
-            let is_in_span = (self.since..=self.until).contains(&transaction.committed);
-            if !is_in_span || seen.contains(&transaction.gtid) {
-                continue;
-            }
 
-            if let Some(rows) = reader.rows(&entry, table).await {
-                report.add(transaction, rows.kind, rows.count);
-            } else if let Some(kind) = entry.statement().and_then(|statement| effect(&statement, table)) {
-                report.add(transaction, kind, None);
+            if let Some(rows) = reader.rows(&entry) {
+                if scope.contains(&rows.table) {
+                    let count = rows.count().await;
+                    report.add(transaction, rows.change.into(), [rows.table.table].into(), count);
+                }
+            } else if let Some(statement) = entry.statement()
+                && let Some(kind) = effect(&statement, scope)
+            {
+                report.add(transaction, kind, tables_in(&statement, scope), None);
             }
         }
         Ok(())
@@ -203,8 +246,24 @@ impl Search<'_> {
     }
 }
 
-/// Returns the kind of a statement, such as `ALTER`, if it names `table` or drops its schema. Otherwise returns `None`.
-fn effect(statement: &Statement, table: &TableName) -> Option<&'static str> {
+/// Returns the tables in `scope` that a statement creates, changes or drops.
+fn tables_in(statement: &Statement, scope: &Scope) -> BTreeSet<String> {
+    let mut tables = BTreeSet::new();
+    for effect in ddl::effects(statement) {
+        let object = effect.object();
+        let name = TableName {
+            schema: object.schema.clone(),
+            table: object.name.clone(),
+        };
+        if object.kind == "TABLE" && scope.contains(&name) {
+            tables.insert(name.table);
+        }
+    }
+    tables
+}
+
+/// Returns the kind of a statement, such as `ALTER`, if it names something in `scope` or drops its schema.
+fn effect(statement: &Statement, scope: &Scope) -> Option<&'static str> {
     const KINDS: [&str; 9] = [
         "ALTER", "CREATE", "DELETE", "DROP", "INSERT", "RENAME", "REPLACE", "TRUNCATE", "UPDATE",
     ];
@@ -217,19 +276,20 @@ fn effect(statement: &Statement, table: &TableName) -> Option<&'static str> {
 
     let object = words.next().unwrap_or_default().to_uppercase();
     let drops_schema = kind == "DROP" && (object == "DATABASE" || object == "SCHEMA");
-    let is_in_schema = *schema == table.schema || mentions(text, &table.schema);
-    let touches_table = is_in_schema && (drops_schema || mentions(text, &table.table));
-    touches_table.then_some(kind)
+    let is_in_schema = *schema == scope.schema || mentions(text, &scope.schema);
+    let names_table = scope.table.as_ref().is_none_or(|table| mentions(text, table));
+    (is_in_schema && (drops_schema || names_table)).then_some(kind)
 }
 
 impl Report {
     /// Records one change to the table. Consecutive changes of the same transaction are merged into one match.
-    fn add(&mut self, transaction: &Transaction, kind: &'static str, rows: Option<u64>) {
+    fn add(&mut self, transaction: &Transaction, kind: &'static str, tables: BTreeSet<String>, rows: Option<u64>) {
         let gtid = transaction.gtid.to_string();
         if let Some(last) = self.transactions.last_mut()
             && last.gtid == gtid
         {
             last.kinds.insert(kind);
+            last.tables.extend(tables);
             last.rows = last.rows.zip(rows).map(|(earlier, more)| earlier + more);
             return;
         }
@@ -240,10 +300,23 @@ impl Report {
             gtid,
             time,
             kinds: [kind].into(),
+            tables,
             rows,
             bytes: transaction.bytes,
             number: self.total,
         });
+    }
+
+    /// Records the changes within `scope` of a transaction whose rows were not counted.
+    fn add_listing(&mut self, transaction: &Transaction, listing: &Listing, scope: &Scope) {
+        for (path, change) in &listing.changes {
+            let Some(table) = path.strip_prefix(&format!("{}.", scope.schema)) else {
+                continue;
+            };
+            if scope.table.as_ref().is_none_or(|wanted| wanted == table) {
+                self.add(transaction, change.into(), [table.to_owned()].into(), None);
+            }
+        }
     }
 
     /// Keeps the `limit` matches that are most likely to be the operator's mistake, in log order.
@@ -262,6 +335,7 @@ impl Report {
             until,
             total,
             transactions,
+            is_whole_schema,
         } = self;
         let summary =
             format!("{total} transaction(s) touched {table} from {since} to {until}, in the logs of {source}");
@@ -275,11 +349,16 @@ impl Report {
 
         let width = transactions.iter().map(|found| found.gtid.len()).max().unwrap_or(0);
         let mut text = format!(
-            "{:width$}  {:32}  {:13}  {:>9}  {:>11}\n",
+            "{:width$}  {:32}  {:13}  {:>9}  {:>11}",
             "GTID", "TIME", "KIND", "ROWS", "BYTES"
         );
+        text += if *is_whole_schema { "  TABLES\n" } else { "\n" };
         for found in transactions {
             text += &found.line(width);
+            if *is_whole_schema {
+                text += &format!("  {}", list(&found.tables, ",").escape_debug());
+            }
+            text += "\n";
         }
 
         text += &format!("\n{summary}\n");
@@ -298,9 +377,9 @@ mod tests {
 
     #[test]
     fn a_statement_touches_the_tables_that_it_names() {
-        let table = TableName {
+        let table = Scope {
             schema: "app".into(),
-            table: "orders".into(),
+            table: Some("orders".into()),
         };
         let effect = |schema: &str, text: &str| {
             effect(

@@ -2,13 +2,19 @@
 
 use std::path::Path;
 
-use super::dump::Dump;
+use super::contents::Extent;
+use super::dump::{Dump, STDIN, Share};
 use super::error::RestoreError;
+use super::fidelity::{Fidelity, Flaw};
 use super::plan::{self, Plan};
 use super::restorer::Restorer;
 use super::target::{Target, show_time};
-use super::{client, rejoin, replay};
+use super::words::list;
+use super::{rejoin, replay, way_back};
+use crate::mysql::dump::loader::{Loader, Logging};
+use crate::mysql::dump::text::Piece;
 use crate::mysql::restore::server::Original;
+use crate::operations::Reporter;
 use crate::verify::report::shell_word;
 use mysql_ha_core::admin::restore::check_replica;
 use mysql_ha_core::findings;
@@ -29,8 +35,13 @@ pub(super) async fn run(
     let absence_step = restorer.plan_absence().await?;
 
     let plan = plan::prove(restorer, path, target).await?;
-    let restore = new_record(restorer, path, target, &plan).await?;
     let dump = dump_to_load(restorer, &plan).await?;
+    let mut restore = new_record(restorer, path, target, &plan, dump).await?;
+
+    let erases_own_data = dump.is_some() && restorer.is_recorded_server().await?;
+    if erases_own_data && !restorer.options.dry_run {
+        way_back::save_rows(restorer).await?;
+    }
 
     let mut steps = Vec::from_iter(absence_step);
     steps.extend(describe_steps(restorer, &plan, dump, target).await?);
@@ -43,13 +54,13 @@ pub(super) async fn run(
     }
 
     restorer.take_out_of_service().await?;
-    bring_to_target(restorer, &restore, &plan, dump).await?;
+    bring_to_target(restorer, &mut restore, &plan, dump).await?;
     if *target == Target::Present {
         return rejoin::by_replay(restorer, &restore).await;
     }
 
     restorer.record(&restore, RestorePhase::Ready).await?;
-    Ok(format!("{name} is {}\n", findings::restore(name, Some(&restore))))
+    Ok(format!("{name} is {}\n", findings::stopped_restore(name, &restore)))
 }
 
 /// Lists for the operator the steps that follow once the replica is out of service.
@@ -72,6 +83,14 @@ async fn describe_steps(
             "ERASE the data and the binary logs of {name}, and load the backup"
         ));
     }
+    if !plan.filters.schemas.is_empty() {
+        let mut step = format!("restore only the tables in {}", list(&plan.filters.schemas, ", "));
+        let ignored: Vec<String> = plan.filters.ignored.iter().map(ToString::to_string).collect();
+        if !ignored.is_empty() {
+            step += &format!(", except {}", list(&ignored, ", "));
+        }
+        steps.push(format!("{step}; {name} will need a clone to return to service"));
+    }
     if start != plan.scan.goal {
         steps.push(format!(
             "replay {} transaction(s) from {}",
@@ -89,7 +108,7 @@ async fn describe_steps(
 /// Takes the server over from its agent, loads `dump` if there is one, replays the logs, and hands the server back.
 async fn bring_to_target(
     restorer: &mut Restorer<'_>,
-    restore: &Restore,
+    restore: &mut Restore,
     plan: &Plan,
     dump: Option<&Dump>,
 ) -> Result<(), RestoreError> {
@@ -108,13 +127,70 @@ async fn bring_to_target(
     }
 
     // Even a failed replay may have set an old password.
-    let replayed = replay::roll_forward(restorer, &restore.gtids).await;
+    let replayed = roll_forward(restorer, restore, plan).await;
     let login_kept = restorer.server.keep_login(&original).await;
     replayed?;
     login_kept?;
 
     restorer.server.disown_events(&original).await?;
     restorer.release_server(&original).await
+}
+
+/// Replays the logs up to the target. With `--allow-data-loss`, it goes on after a conflict with the backup's rows.
+async fn roll_forward(restorer: &mut Restorer<'_>, restore: &mut Restore, plan: &Plan) -> Result<(), RestoreError> {
+    restorer.server.skip(&plan.scan.skipped).await?;
+    let conflict = match replay::roll_forward(restorer, &restore.gtids, &plan.filters).await {
+        Err(RestoreError::Conflict(conflict)) if restore.dump.is_some() => conflict,
+        result => return result,
+    };
+
+    let conflict = conflict.map_text(|text| format!("{text}. Likely cause: {}", Flaw::NoSnapshot.describe()));
+    if !restorer.options.allow_data_loss {
+        let hint = format!(
+            "to go on with rows that may be inexact, run '{} --allow-data-loss'",
+            restore.command
+        );
+        return Err(RestoreError::Conflict(conflict.with_hint(hint)));
+    }
+
+    restorer
+        .reporter
+        .note(&format!("warning: the rows may be inexact: {conflict}"));
+    restore.fidelity.remove(Fidelity::Position.name());
+    restorer.record(restore, RestorePhase::RollingForward).await?;
+    restorer.server.ignore_conflicts().await?;
+    replay::roll_forward(restorer, &restore.gtids, &plan.filters).await
+}
+
+/// Passes the text of `dump` to MySQL's client. It blocks the thread.
+fn send(restorer: &Restorer<'_>, dump: &Dump, original: &Original) -> Result<(), RestoreError> {
+    let schema = match &dump.contents.extent {
+        Extent::Contents(schema) => Some(schema.as_str()),
+        Extent::Server | Extent::Schemas(_) => None,
+    };
+    let mut loader = Loader::start(restorer.server.admin(), Logging::Off, schema)?;
+
+    let progress = |share| {
+        if let Share::OfFile { bytes, size } = share {
+            restorer.reporter.advance("loading the backup", bytes, size);
+        }
+    };
+    let mut is_in_mysql_schema = false;
+    let sent = dump.read(progress, |piece: &Piece<'_>| -> Result<(), RestoreError> {
+        let changes_schema = piece.starts_line && piece.bytes.starts_with(b"USE `");
+        if changes_schema {
+            // It gets no line of its own, so that an error names the line of the dump.
+            if is_in_mysql_schema {
+                loader.write(original.after_system_tables().as_bytes())?;
+            }
+            is_in_mysql_schema = piece.bytes.starts_with(b"USE `mysql`;");
+        }
+        Ok(loader.write(piece.bytes)?)
+    });
+
+    // The client's own failure explains a broken pipe.
+    loader.finish()?;
+    sent
 }
 
 /// Erases the server's data, and loads `dump`. The `plan` is the evidence that the data may be erased.
@@ -124,30 +200,32 @@ async fn load_dump(
     dump: &Dump,
     original: &Original,
 ) -> Result<(), RestoreError> {
-    let Restorer {
-        server,
-        reporter,
-        config,
-        ..
-    } = restorer;
+    let server = &mut restorer.server;
+    let create_schema = match &dump.contents.extent {
+        Extent::Contents(schema) => Some(server.schema_definition(schema).await?),
+        Extent::Server | Extent::Schemas(_) => None,
+    };
 
+    restorer.reporter.progress("erasing the data");
     server.erase().await?;
     for tablespace in plan.scan.created.iter().filter(|object| object.kind == "TABLESPACE") {
         server.drop_tablespace(&tablespace.name).await?;
     }
+    if let Some(sql) = create_schema {
+        server.run(&sql).await?;
+    }
 
-    let progress = |percent| reporter.progress(&format!("loading the backup: {percent} %"));
-    client::load(server.admin(), &original.login, dump, progress)?;
-    server.finish_load(original, &plan.backup).await?;
+    send(restorer, dump, original)?;
+    restorer.server.finish_load(original, &plan.backup).await?;
 
-    let loaded = server.objects(&config.heartbeat.schema).await?;
+    let loaded = restorer.server.objects(&restorer.config.heartbeat.schema).await?;
     let dropped_events = dump
         .contents
         .objects
         .iter()
         .filter(|object| object.kind == "EVENT" && !loaded.contains(object));
     for event in dropped_events {
-        reporter.note(&format!(
+        restorer.reporter.note(&format!(
             "warning: MySQL has dropped the {event}, because its time has passed"
         ));
     }
@@ -174,12 +252,13 @@ async fn dump_to_load<'a>(restorer: &mut Restorer<'_>, plan: &'a Plan) -> Result
     Ok(Some(dump))
 }
 
-/// Returns the record of the restore, as it will be at the target.
+/// Returns the record of the restore, as it will be at the target. `dump` is the result of [`dump_to_load`].
 async fn new_record(
     restorer: &mut Restorer<'_>,
     path: Option<&Path>,
     target: &Target,
     plan: &Plan,
+    dump: Option<&Dump>,
 ) -> Result<Restore, RestoreError> {
     let mut restore = Restore {
         phase: RestorePhase::Ready,
@@ -190,16 +269,21 @@ async fn new_record(
         ..Restore::default()
     };
 
-    if let Some(dump) = &plan.dump {
+    if let Some(dump) = dump {
+        let fidelity = dump.contents.fidelity.iter();
         restore.dump = Some(dump.checksum);
+        restore.fidelity = fidelity.map(|fidelity| fidelity.name().to_owned()).collect();
         restore.omitted.clone_from(&plan.omitted);
+        restore.schemas.clone_from(&plan.filters.schemas);
     } else if let Some(earlier) = restorer.recorded_restore()
         && restorer.is_recorded_server().await?
     {
         // This run continues from the data of an earlier one, so the facts about that backup still apply.
         restore.dump = earlier.dump;
         restore.backup_at = earlier.backup_at;
+        restore.fidelity = earlier.fidelity;
         restore.omitted = earlier.omitted;
+        restore.schemas = earlier.schemas;
     }
     Ok(restore)
 }
@@ -208,6 +292,12 @@ async fn new_record(
 fn command_to_repeat(restorer: &Restorer<'_>, dump: Option<&Path>, target: &Target, plan: &Plan) -> String {
     let mut command = "mysql-ha-agent restore".to_owned();
 
+    let is_piped = plan.dump.as_ref().is_some_and(|dump| dump.is_piped);
+    if is_piped {
+        command += &format!(" --from {STDIN}");
+    }
+
+    let dump = dump.filter(|_| !is_piped);
     let defaults_file = restorer.options.defaults_file.as_deref();
     for (option, path) in [("--from", dump), ("--defaults-file", defaults_file)] {
         if let Some(path) = path

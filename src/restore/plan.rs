@@ -2,24 +2,30 @@
 
 use std::path::Path;
 
-use super::client;
-use super::dump::Dump;
+use super::dump::{Dump, Share};
 use super::error::RestoreError;
+use super::fidelity::{Fidelity, Flaw};
 use super::restorer::Restorer;
 use super::scan::{self, Scan};
 use super::sources::{Source, Sources};
 use super::target::Target;
-use crate::mysql::actions::clone;
+use super::way_back;
+use super::words::list;
 use crate::mysql::admin::clone_checks::{self, GateError};
 use crate::mysql::admin::grants;
 use crate::mysql::connection::dialect::Version;
 use crate::mysql::connection::{Connection, LazyConnection, STATEMENT_TIMEOUT};
+use crate::mysql::dump::loader;
 use crate::mysql::restore::objects::{self, Object};
+use crate::mysql::restore::server::Filters;
+use crate::operations::Reporter;
+use crate::store;
 use mysql_ha_core::admin::restore;
 use mysql_ha_core::findings;
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{IneligibleKind, RejoinProgress, RestorePhase};
+use mysql_ha_core::model::rejoin::TableName;
 use mysql_ha_core::recovery::gate;
 
 /// How many omitted objects are named.
@@ -36,6 +42,7 @@ pub(super) struct Plan {
     pub source: String,
     /// See `Restore::omitted`.
     pub omitted: Vec<String>,
+    pub filters: Filters,
 }
 
 /// Checks that this member can be restored to `target`, and returns the plan for that. Without a `dump`, the server's
@@ -48,7 +55,7 @@ pub(super) async fn prove(
     check_server(restorer).await?;
 
     let dump = match dump {
-        Some(path) => Some(check_dump(restorer, path).await?),
+        Some(path) => Some(check_dump(restorer, path, target).await?),
         None => None,
     };
     let backup = match &dump {
@@ -82,14 +89,26 @@ pub(super) async fn prove(
         _ => choose_source(restorer.name(), &sources, &backup)?,
     };
 
-    let scan = scan::scan(source, &backup, target, absent, restorer.reporter).await?;
+    let schemas = dump
+        .as_ref()
+        .map(|dump| dump.contents.extent.schemas())
+        .unwrap_or_default();
+    let mut scan = scan::scan(source, &backup, target, absent, &schemas, restorer.reporter).await?;
     if dump.is_some() {
         check_replay(restorer, &scan)?;
     }
 
+    let mut ignored = Vec::new();
+    if !schemas.is_empty() {
+        ignored.extend(scan.omitted.drain(..).map(|table| TableName {
+            schema: table.schema,
+            table: table.name,
+        }));
+    }
+
     let omitted: Vec<String> = scan.omitted.iter().take(MAX_NAMED).map(ToString::to_string).collect();
     check_omitted(restorer, &omitted)?;
-    warn_of_missing_plugins(restorer, &sources).await;
+    way_back::check(restorer, &sources).await?;
 
     Ok(Plan {
         dump,
@@ -97,29 +116,30 @@ pub(super) async fn prove(
         scan,
         source: source.name.clone(),
         omitted,
+        filters: Filters { schemas, ignored },
     })
 }
 
-/// Warns about each member that has not loaded the clone plugin.
-///
-/// An adopted replica loads it at its next restart, which is best done while all members are in service.
-async fn warn_of_missing_plugins(restorer: &Restorer<'_>, sources: &Sources) {
-    for Source { name, target, .. } in &sources.all {
-        let lacks_plugin = matches!(clone::has_plugin(target).await, Ok(false));
-        if !lacks_plugin {
-            continue;
-        }
+/// Says what will be inexact in the rows of this dump.
+fn warn_of_flaws(restorer: &Restorer<'_>, dump: &Dump) {
+    let warn = |rows: &str, flaw: Flaw| {
+        let warning = format!("warning: {rows} that you copy back may be inexact: {}", flaw.describe());
+        restorer.reporter.note(&warning);
+    };
 
-        let purpose = if name == restorer.name() {
-            "to recover from a bad backup"
-        } else {
-            "to take the whole cluster back"
-        };
-        let warning = Message::new(format!(
-            "{name} has not loaded the clone plugin, which is needed {purpose}"
-        ))
-        .with_hint("it does so when its mysqld next starts with mysql-ha.cnf");
-        restorer.reporter.note(&format!("warning: {warning}"));
+    let contents = &dump.contents;
+    if !contents.float_tables.is_empty() {
+        let rows = format!("the rows of {}", list(&contents.float_tables, ", "));
+        warn(&rows, Flaw::RoundedFloats);
+    }
+    for (fidelity, flaw) in [
+        (Fidelity::Characters, Flaw::LostCharacters),
+        (Fidelity::Timestamps, Flaw::LocalTimestamps),
+        (Fidelity::Position, Flaw::NoSnapshot),
+    ] {
+        if !contents.fidelity.contains(&fidelity) {
+            warn("the rows", flaw);
+        }
     }
 }
 
@@ -159,7 +179,7 @@ async fn check_server(restorer: &mut Restorer<'_>) -> Result<(), RestoreError> {
     }
 
     let cluster_filters = &findings::topology(&cluster)?.filters;
-    let channels = restorer.server.channels().await?;
+    let channels = restorer.server.own_channels().await?;
     if channels.len() > 1 || channels.iter().any(|channel| channel.filters != *cluster_filters) {
         let problem = format!("{name} has replication filters or channels of its own");
         return Err(RestoreError::obstacle(problem, "run this command on another replica"));
@@ -198,14 +218,27 @@ async fn check_privileges(restorer: &Restorer<'_>) -> Result<(), RestoreError> {
 }
 
 /// Checks that the dump at `path` can be loaded into the local server, and that this server may be erased.
-async fn check_dump(restorer: &mut Restorer<'_>, path: &Path) -> Result<Dump, RestoreError> {
+async fn check_dump(restorer: &mut Restorer<'_>, path: &Path, target: &Target) -> Result<Dump, RestoreError> {
     let reporter = restorer.reporter;
-    let dump = Dump::check(path, |percent| {
-        reporter.progress(&format!("checking the backup: {percent} %"))
+    let spool_directory = store::restore_directory(&restorer.config.state_dir);
+    let dump = Dump::check(path, &spool_directory, |share| match share {
+        Share::OfFile { bytes, size } => reporter.advance("checking the backup", bytes, size),
+        Share::OfPipe { bytes } => reporter.progress(&format!("receiving the backup: {} MB", bytes / 1_000_000)),
     })?;
+
+    let schemas = dump.contents.extent.schemas();
+    if !schemas.is_empty() && *target == Target::Present {
+        let problem = format!(
+            "the backup has only {}, so it cannot repair a replica",
+            list(&schemas, ", ")
+        );
+        let hint = "to copy rows back, add --before; otherwise use a dump with --all-databases";
+        return Err(RestoreError::obstacle(problem, hint));
+    }
 
     let own = restorer.server.version().await?;
     if let Some(other) = dump.contents.server_version
+        && schemas.is_empty()
         && !is_same_series(other, own)
     {
         let problem = format!("the backup is from MySQL {other}, whose system tables do not fit {own}");
@@ -215,14 +248,14 @@ async fn check_dump(restorer: &mut Restorer<'_>, path: &Path) -> Result<Dump, Re
     if dump.contents.server_version.is_none() {
         reporter.note("warning: the backup has no comments, so it does not show its MySQL version, or a --where");
     }
-    if dump.contents.may_have_wrong_gtids() {
-        let warning = Message::new("the backup's GTIDs may not match its rows, unless the server was idle")
-            .with_hint("take dumps with mysqldump 8.0.32 or later, or with --source-data=2");
-        reporter.note(&format!("warning: {warning}"));
-    }
+    warn_of_flaws(restorer, &dump);
 
     let uuid = restorer.server_uuid().await?;
-    client::check(restorer.server.admin(), &uuid)?;
+    if loader::query(restorer.server.admin(), "SELECT @@server_uuid")? != uuid {
+        let problem = "the mysql client reaches another server";
+        return Err(RestoreError::obstacle(problem, "check [client] in my.cnf"));
+    }
+
     check_erasable(restorer).await?;
     Ok(dump)
 }
@@ -290,7 +323,9 @@ async fn check_own_data(restorer: &mut Restorer<'_>) -> Result<GtidSet, RestoreE
             .any(|problem| problem.kind == IneligibleKind::MissingData)
     });
     let was_incomplete = match recorded {
-        Some(restore) => matches!(restore.phase, RestorePhase::Loading | RestorePhase::NeedsClone),
+        Some(restore) => {
+            matches!(restore.phase, RestorePhase::Loading | RestorePhase::NeedsClone) || !restore.schemas.is_empty()
+        }
         None => restorer.has_state_file()? || has_filters,
     };
     if was_incomplete && restorer.is_recorded_server().await? {
@@ -317,18 +352,23 @@ fn needs_backup(problem: String) -> RestoreError {
     RestoreError::Obstacle(why)
 }
 
-/// Returns the primary's objects that the dump does not define.
+/// Returns the primary's objects that the dump does not define. For a dump of some schemas, only their tables count.
 async fn absent_from(restorer: &Restorer<'_>, dump: &Dump) -> Result<Vec<Object>, RestoreError> {
     let primary = Source::primary(restorer.config, &restorer.cluster()).await?;
     let mut conn = Connection::open(&primary.target, STATEMENT_TIMEOUT).await?;
 
     let mut objects = objects::list(&mut conn, &restorer.config.heartbeat.schema).await?;
     objects.retain(|object| !dump.contents.objects.contains(object));
+
+    let schemas = dump.contents.extent.schemas();
+    if !schemas.is_empty() {
+        objects.retain(|object| object.kind == "TABLE" && schemas.contains(&object.schema));
+    }
     Ok(objects)
 }
 
 /// Fails if the backup lacks objects, unless the operator accepts that.
-pub(super) fn check_omitted(restorer: &Restorer<'_>, omitted: &[String]) -> Result<(), Message> {
+fn check_omitted(restorer: &Restorer<'_>, omitted: &[String]) -> Result<(), Message> {
     if omitted.is_empty() {
         return Ok(());
     }

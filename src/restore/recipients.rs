@@ -9,6 +9,7 @@ use super::restorer::Restorer;
 use crate::local_server::target::own_target;
 use crate::mysql::actions::clone;
 use crate::mysql::admin::clone_checks;
+use crate::operations::Reporter;
 use mysql_ha_core::admin::maintenance;
 use mysql_ha_core::findings;
 use mysql_ha_core::model::message::Message;

@@ -8,6 +8,9 @@ use super::error::RestoreError;
 use super::replay;
 use super::restorer::{MAINTENANCE_REASON, MAINTENANCE_TIMEOUT, Restorer};
 use super::sources::Source;
+use super::way_back;
+use crate::mysql::actions::clone;
+use crate::mysql::restore::server::Filters;
 use crate::operations::{maintenance, rejoin};
 use crate::store;
 use crate::verify::{self, report::ACCOUNTS};
@@ -38,8 +41,9 @@ pub(super) async fn run(restorer: &mut Restorer<'_>, clone: bool) -> Result<Stri
         check_replica(&restorer.cluster(), name)?;
     }
 
-    let is_incomplete =
-        matches!(restore.phase, RestorePhase::Loading | RestorePhase::NeedsClone) || !restore.omitted.is_empty();
+    let is_incomplete = matches!(restore.phase, RestorePhase::Loading | RestorePhase::NeedsClone)
+        || !restore.omitted.is_empty()
+        || !restore.schemas.is_empty();
     let needs_clone = clone || is_incomplete;
 
     let step = if needs_clone {
@@ -61,7 +65,9 @@ pub(super) async fn run(restorer: &mut Restorer<'_>, clone: bool) -> Result<Stri
 
     if !needs_clone {
         match by_replay(restorer, &restore).await {
-            Err(RestoreError::Mismatch(finding)) => restorer.say(&format!("{name} needs a clone: {}", finding.text())),
+            Err(RestoreError::Mismatch(finding) | RestoreError::Conflict(finding)) => {
+                restorer.say(&format!("{name} needs a clone: {}", finding.text()))
+            }
             result => return result,
         }
     }
@@ -90,7 +96,7 @@ async fn without_restore(restorer: &mut Restorer<'_>) -> Result<String, RestoreE
 /// Replays the later transactions, compares the data with the primary's, and returns the replica to service.
 ///
 /// # Errors
-/// [`RestoreError::Mismatch`] if only a clone can do that.
+/// [`RestoreError::Mismatch`] or [`RestoreError::Conflict`] if only a clone can do that.
 pub(super) async fn by_replay(restorer: &mut Restorer<'_>, restore: &Restore) -> Result<String, RestoreError> {
     if restore.phase != RestorePhase::Verifying {
         catch_up(restorer, restore).await?;
@@ -125,7 +131,7 @@ async fn catch_up(restorer: &mut Restorer<'_>, restore: &Restore) -> Result<(), 
     let original = restorer.acquire_server().await?;
 
     let primary = Source::primary(restorer.config, &restorer.cluster()).await?;
-    replay::roll_forward(restorer, &primary.logs.executed).await?;
+    replay::roll_forward(restorer, &primary.logs.executed, &Filters::default()).await?;
     restorer.release_server(&original).await
 }
 
@@ -181,8 +187,9 @@ async fn by_clone(restorer: &mut Restorer<'_>, restore: &Restore) -> Result<Stri
     }
 
     // An unfinished step has left the server with the restore's settings. Put the original ones back.
-    if restorer.has_state_file()? {
+    if restorer.has_state_file()? || !clone::has_plugin(restorer.server.admin()).await? {
         let original = restorer.acquire_server().await?;
+        restorer.server.keep_extensions(&original).await?;
         restorer.release_server(&original).await?;
     }
     await_agent(restorer).await?;
@@ -196,7 +203,7 @@ async fn by_clone(restorer: &mut Restorer<'_>, restore: &Restore) -> Result<Stri
             clone: true,
             allow_data_loss,
             data_complete: false,
-            from: None,
+            from: way_back::donor(restorer).await?,
         };
         rejoin::rejoin(restorer.config, &options, restorer.reporter).await?;
     }

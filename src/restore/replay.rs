@@ -8,6 +8,7 @@ use super::error::RestoreError;
 use super::restorer::Restorer;
 use super::sources::{Source, Sources};
 use crate::local_server::target::control_settings;
+use crate::mysql::restore::server::Filters;
 use mysql_ha_core::findings;
 use mysql_ha_core::model::facts::IoThread;
 use mysql_ha_core::model::gtid::GtidSet;
@@ -17,11 +18,18 @@ const POLL: Duration = Duration::from_millis(100);
 /// How long the IO thread may be without its source.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// A row is missing, is already there, or violates a foreign key.
+const CONFLICTS: [u32; 4] = [1032, 1062, 1451, 1452];
+
 /// Applies the transactions of `goal`, and no others. A source that fails midway is replaced.
 ///
 /// # Errors
-/// [`RestoreError::Mismatch`] if the logs are gone, or do not fit the data.
-pub(super) async fn roll_forward(restorer: &mut Restorer<'_>, goal: &GtidSet) -> Result<(), RestoreError> {
+/// [`RestoreError::Mismatch`] or [`RestoreError::Conflict`] if the logs are gone, or do not fit the data.
+pub(super) async fn roll_forward(
+    restorer: &mut Restorer<'_>,
+    goal: &GtidSet,
+    filters: &Filters,
+) -> Result<(), RestoreError> {
     let mut tried = Vec::new();
     let mut last_failure = None;
     let mut resolved_at = None;
@@ -46,7 +54,7 @@ pub(super) async fn roll_forward(restorer: &mut Restorer<'_>, goal: &GtidSet) ->
             return Err(last_failure.unwrap_or_else(|| mismatch("no reachable member has the binary logs".to_owned())));
         };
 
-        last_failure = replay_from(restorer, source, goal).await.err();
+        last_failure = replay_from(restorer, source, goal, filters).await.err();
 
         // A backup without the heartbeat table is not the source's fault. Each position gets one more attempt.
         let schema = &restorer.config.heartbeat.schema;
@@ -66,12 +74,18 @@ pub(super) async fn roll_forward(restorer: &mut Restorer<'_>, goal: &GtidSet) ->
 }
 
 /// Applies as much of `goal` as `source` has.
-async fn replay_from(restorer: &mut Restorer<'_>, source: &Source, goal: &GtidSet) -> Result<(), RestoreError> {
-    start_replay(restorer, source, goal).await?;
+async fn replay_from(
+    restorer: &mut Restorer<'_>,
+    source: &Source,
+    goal: &GtidSet,
+    filters: &Filters,
+) -> Result<(), RestoreError> {
+    start_replay(restorer, source, goal, filters).await?;
 
     let wanted = goal.intersection(&source.logs.executed);
     let server = &mut restorer.server;
     let name = &source.name;
+    let before = wanted.intersection(&server.executed().await?).count();
     let mut connected_at = Instant::now();
     loop {
         // Read the channel first. If the applier has stopped, the executed set is then final.
@@ -88,11 +102,11 @@ async fn replay_from(restorer: &mut Restorer<'_>, source: &Source, goal: &GtidSe
                 missing.first_intervals(1),
                 channel.sql_error
             );
-            let has_sql_error = channel.sql_errno != 0;
-            if has_sql_error {
-                return Err(mismatch(problem));
-            }
-            return Err(RestoreError::Obstacle(problem.into()));
+            return Err(match channel.sql_errno {
+                0 => RestoreError::Obstacle(problem.into()),
+                code if CONFLICTS.contains(&code) => RestoreError::Conflict(problem.into()),
+                _ => mismatch(problem),
+            });
         }
 
         // Only the applier stops at `goal`. The IO thread would fill the disk with later transactions.
@@ -109,16 +123,22 @@ async fn replay_from(restorer: &mut Restorer<'_>, source: &Source, goal: &GtidSe
             ));
         }
 
-        restorer.reporter.progress(&format!(
-            "rolling forward from {name}: {} transactions to go",
-            missing.count()
-        ));
+        let total = wanted.count();
+        let step = format!("rolling forward from {name}");
+        restorer
+            .reporter
+            .advance(&step, total - missing.count() - before, total - before);
         sleep(POLL).await;
     }
 }
 
 /// Starts replicating from `source`, until the first transaction that is not in `goal`.
-async fn start_replay(restorer: &mut Restorer<'_>, source: &Source, goal: &GtidSet) -> Result<(), RestoreError> {
+async fn start_replay(
+    restorer: &mut Restorer<'_>,
+    source: &Source,
+    goal: &GtidSet,
+    filters: &Filters,
+) -> Result<(), RestoreError> {
     let cluster = restorer.cluster();
     let topology = findings::topology(&cluster)?;
 
@@ -133,7 +153,7 @@ async fn start_replay(restorer: &mut Restorer<'_>, source: &Source, goal: &GtidS
     let settings = control_settings(config);
     restorer
         .server
-        .start_replay(&source.target, &settings, &config.state_dir, &stop_before)
+        .start_replay(&source.target, &settings, &config.state_dir, filters, &stop_before)
         .await?;
     Ok(())
 }

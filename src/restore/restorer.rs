@@ -1,10 +1,12 @@
 //! What all steps of a restore share: the local server, and the records in ZooKeeper and in `state_dir`.
 
+use std::io::{self, Write as _};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::error::RestoreError;
 use super::options::Options;
+use super::progress::Progress;
 use crate::config::Config;
 use crate::init::observe;
 use crate::init::repair::Repairer;
@@ -13,8 +15,8 @@ use crate::mysql::restore::server::{Original, Server};
 use crate::operations::session::{self, Tree};
 use crate::operations::{Reporter, maintenance};
 use crate::os::clock;
-use crate::os::runtime::exit::{Exit, SubcommandError, refused, usage};
-use crate::store::{self, StateDir, StateFile, StoreError};
+use crate::os::runtime::exit::{Exit, SubcommandError, usage};
+use crate::store::{self, StateFile};
 use crate::zookeeper::writer::Outcome;
 use mysql_ha_core::admin::maintenance::{self as rules, Needs};
 use mysql_ha_core::admin::restore;
@@ -37,32 +39,21 @@ const ATTEMPTS: usize = 5;
 pub(super) struct Restorer<'a> {
     pub config: &'a Config,
     pub options: &'a Options,
-    pub reporter: &'a dyn Reporter,
+    pub reporter: &'a Progress<'a>,
     pub tree: Tree,
     pub server: Server,
     /// Whether the checks are over, so that something may have been changed.
     has_begun: bool,
-    /// Prevents a second `restore` from running on this host.
-    _lock: StateDir,
 }
 
 impl<'a> Restorer<'a> {
-    /// Connects to ZooKeeper, takes this host's restore lock, and logs in to the local server as the administrator.
+    /// Logs in to the local server as the administrator.
     pub(super) async fn open(
         config: &'a Config,
         options: &'a Options,
-        reporter: &'a dyn Reporter,
+        tree: Tree,
+        reporter: &'a Progress<'a>,
     ) -> Result<Self, SubcommandError> {
-        let tree = session::open(config).await?;
-        session::check_own_agent(config, &tree.now())?;
-
-        let lock = StateDir::take(&config.state_dir.join("restore")).map_err(|error| match error {
-            StoreError::InUse { .. } => {
-                refused(Message::new("another 'restore' is running on this host").with_hint("wait for it, or end it"))
-            }
-            error => usage(error),
-        })?;
-
         let login = observe::login(options.defaults_file.as_deref()).map_err(usage)?;
         let mut server = Server::new(observe::administrator(config, &login));
         if let Err(cause) = server.version().await {
@@ -83,7 +74,6 @@ impl<'a> Restorer<'a> {
             tree,
             server,
             has_begun: false,
-            _lock: lock,
         })
     }
 
@@ -153,9 +143,10 @@ impl<'a> Restorer<'a> {
         self.reporter.step(&format!("{text}\n"));
     }
 
-    /// Chooses the exit code for `error`. If the changes have begun, adds hints on how to continue.
-    pub(super) fn subcommand_error(&self, error: RestoreError) -> SubcommandError {
+    /// Chooses the exit code for `error`. If the changes have begun, adds hints on how to continue, and records it.
+    pub(super) fn end_with(&self, error: RestoreError) -> SubcommandError {
         if !self.has_begun {
+            self.reporter.withdraw();
             return error.before_changes();
         }
 
@@ -164,15 +155,15 @@ impl<'a> Restorer<'a> {
             _ => Exit::No,
         };
 
-        let Some(restore) = self.recorded_restore() else {
-            return SubcommandError::new(exit, error.message().with_hint("see 'mysql-ha-agent status'"));
+        let hints = match self.recorded_restore() {
+            None => vec!["see 'mysql-ha-agent status'".to_owned()],
+            Some(_) if error.is_due_to_backup() => findings::after_bad_backup(self.name()),
+            Some(restore) => findings::stopped_restore(self.name(), &restore).hints().to_vec(),
         };
+        let with_hints = |message: Message| hints.iter().fold(message, Message::with_hint);
 
-        let mut message = error.message();
-        for hint in findings::stopped_restore(self.name(), Some(&restore)).hints() {
-            message = message.with_hint(hint);
-        }
-        SubcommandError::new(exit, message)
+        self.reporter.fail(with_hints(error.without_rows()));
+        SubcommandError::new(exit, with_hints(error.message()))
     }
 
     fn maintenance_request(&self) -> maintenance::Request<'static> {
@@ -308,7 +299,7 @@ impl<'a> Restorer<'a> {
     /// The restore must already be recorded in ZooKeeper.
     pub(super) async fn acquire_server(&mut self) -> Result<Original, RestoreError> {
         let persisted = self.state_file().try_read()?;
-        let original = self.server.original(persisted).await?;
+        let mut original = self.server.original(persisted).await?;
         self.state_file().write(&original)?;
 
         let name = self.name();
@@ -326,6 +317,10 @@ impl<'a> Restorer<'a> {
             .save_channel(&mysql.replication.user, &self.config.state_dir)
             .await?;
         self.server.isolate(&original, &mysql.user).await?;
+
+        // Only a clone undoes a load. An adopted replica would get the plugin only when mysqld restarts.
+        self.server.load_clone_plugin(&mut original).await?;
+        self.state_file().write(&original)?;
         Ok(original)
     }
 
@@ -375,7 +370,8 @@ impl<'a> Restorer<'a> {
 pub(super) fn exit_on_interrupt() {
     tokio::spawn(async {
         if tokio::signal::ctrl_c().await.is_ok() {
-            eprintln!("\ninterrupted\nhint: 'mysql-ha-agent status' shows how to go on");
+            let text = "\ninterrupted\nhint: 'mysql-ha-agent status' shows how to go on";
+            let _ = writeln!(io::stderr(), "{text}");
             std::process::exit(Exit::No.code().into());
         }
     });

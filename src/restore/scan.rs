@@ -32,12 +32,14 @@ pub(super) struct Scan {
     pub created: Vec<Object>,
     /// An XA transaction that the replay ends, and that was prepared before the backup.
     pub open_xa: Option<String>,
+    /// The statements that a replay of only some schemas leaves out. No replication filter recognises them all.
+    pub skipped: GtidSet,
 }
 
 /// Finds `target` in the logs of `source`.
 ///
 /// `absent` are the cluster's present objects that the `backup` lacks. Unless the logs show that such an object was
-/// created after the backup, it is reported as omitted.
+/// created after the backup, it is reported as omitted. `schemas` are those of a backup that has only some.
 ///
 /// # Errors
 /// The logs cannot be read, or the target is not between the backup and the end of the logs.
@@ -46,6 +48,7 @@ pub(super) async fn scan(
     backup: &GtidSet,
     target: &Target,
     absent: Vec<Object>,
+    schemas: &[String],
     reporter: &dyn Reporter,
 ) -> Result<Scan, RestoreError> {
     let mut scanner = Scanner {
@@ -57,6 +60,8 @@ pub(super) async fn scan(
         },
         last_kept: None,
         absent,
+        schemas,
+        unclassified: None,
         dropped: BTreeSet::new(),
         prepared: BTreeSet::new(),
     };
@@ -102,6 +107,9 @@ struct Scanner<'a> {
     last_kept: Option<Timestamp>,
     /// The objects that the backup lacks, and that no statement has created or dropped so far.
     absent: Vec<Object>,
+    schemas: &'a [String],
+    /// The transaction to be replayed whose first statement comes next.
+    unclassified: Option<GtidSet>,
     /// The kind and the name of each dropped object.
     dropped: BTreeSet<(String, String)>,
     /// The XA transactions that have begun since the backup, and have not ended.
@@ -111,6 +119,8 @@ struct Scanner<'a> {
 impl Scanner<'_> {
     /// Adds a transaction to the goal, unless the target has been reached.
     fn read_transaction(&mut self, transaction: Transaction) {
+        self.unclassified = None;
+
         let is_in_backup = self.backup.contains(&transaction.gtid);
         if is_in_backup {
             self.found.backup_time = Some(transaction.committed);
@@ -130,11 +140,14 @@ impl Scanner<'_> {
         } else {
             self.found.goal = self.found.goal.union(&transaction.gtid);
             self.last_kept = Some(transaction.committed);
+            self.unclassified = Some(transaction.gtid);
         }
     }
 
     /// Tracks the XA transactions and the objects that a statement after the backup affects.
     fn read_statement(&mut self, statement: &Statement<'_>) {
+        let begun = self.unclassified.take();
+
         // Nearly every transaction has only this statement.
         if statement.text == "BEGIN" {
             return;
@@ -145,7 +158,15 @@ impl Scanner<'_> {
             self.read_xa(&statement.text);
         }
 
-        for effect in ddl::effects(statement) {
+        let effects = ddl::effects(statement);
+        if let Some(gtid) = begun
+            && !statement.text.starts_with("XA ")
+            && !self.is_wanted(&effects)
+        {
+            self.found.skipped = self.found.skipped.union(&gtid);
+        }
+
+        for effect in effects {
             match effect {
                 Effect::Creates(object) => {
                     self.take_absent(&object);
@@ -162,8 +183,24 @@ impl Scanner<'_> {
                     }
                     self.dropped.insert((object.kind, object.name));
                 }
+                Effect::MayDrop(object) => {
+                    self.dropped.insert((object.kind, object.name));
+                }
+                Effect::Changes(_) => {}
             }
         }
+    }
+
+    /// Returns whether a statement with these effects is replayed. In some schemas, only the tables matter.
+    fn is_wanted(&self, effects: &[Effect]) -> bool {
+        let affects_tables = |object: &Object| {
+            let is_listed = self
+                .schemas
+                .iter()
+                .any(|schema| schema.eq_ignore_ascii_case(&object.schema));
+            is_listed && ["TABLE", "SCHEMA"].contains(&object.kind.as_str())
+        };
+        self.schemas.is_empty() || effects.iter().map(Effect::object).any(affects_tables)
     }
 
     /// Detects an XA transaction that ends after the backup, but began before it.

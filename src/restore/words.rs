@@ -1,4 +1,7 @@
-//! Looks for names in SQL text, without parsing it.
+//! Looks for names in SQL text without parsing it, and lists names in a message.
+
+/// How many objects a message names.
+const MAX_NAMED: usize = 10;
 
 /// Returns whether `text` has `name` as a whole word, in any case. It may be quoted, or be in a comment or a string.
 pub(super) fn mentions(text: &str, name: &str) -> bool {
@@ -22,6 +25,17 @@ pub(super) fn leading_identifier(text: &str) -> String {
     let escaped = quoted.replace("``", "\0");
     let name = escaped.split('`').next().unwrap_or_default();
     name.replace('\0', "`")
+}
+
+/// Joins the first [`MAX_NAMED`] of `items`, and counts the others.
+pub(super) fn list<'a>(items: impl IntoIterator<Item = &'a String>, separator: &str) -> String {
+    let mut items = items.into_iter();
+    let named: Vec<&str> = items.by_ref().take(MAX_NAMED).map(String::as_str).collect();
+
+    match items.count() {
+        0 => named.join(separator),
+        others => format!("{}{separator}and {others} more", named.join(separator)),
+    }
 }
 
 fn is_word_part(character: char) -> bool {

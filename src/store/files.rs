@@ -14,6 +14,7 @@ use crate::config::Config;
 use mysql_ha_core::model::filtered::FilteredData;
 use mysql_ha_core::model::lifecycle::Lifecycle;
 use mysql_ha_core::model::platform::Platform;
+use mysql_ha_core::model::records::RestoreRun;
 use mysql_ha_core::model::rejoin::{CloneRecord, RejoinRequest};
 use mysql_ha_core::recovery::rewind::{LastSeen, StartedOn};
 
@@ -114,6 +115,11 @@ pub fn has_restore_state(state_dir: &Path) -> Result<bool, StoreError> {
         .map_err(|error| StoreError::io("read", file.path(), error))
 }
 
+/// The progress or the failure of the last `restore` command, unless it has succeeded.
+pub fn restore_run(state_dir: &Path) -> StateFile<RestoreRun> {
+    StateFile::json(RawFile::in_state_dir(state_dir, "restore-run.json"))
+}
+
 /// What `prestart` needs to know about a server that is down.
 pub fn last_seen(state_dir: &Path) -> StateFile<LastSeen> {
     StateFile::json(RawFile::in_state_dir(state_dir, "server.json"))
@@ -169,6 +175,7 @@ pub fn remove_all(config: &Config) -> Vec<StoreError> {
         rejoin_request(state_dir).purge(),
         clone_state(state_dir).purge(),
         restore_state::<()>(state_dir).purge(),
+        restore_run(state_dir).purge(),
         last_seen(state_dir).purge(),
         started_on(state_dir).purge(),
         channel_options::<()>(state_dir).purge(),

@@ -5,7 +5,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Seek, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use mysql_ha_core::model::message::Message;
 use rustix::fs::{FlockOperation, flock};
@@ -13,7 +13,7 @@ use tracing::warn;
 
 use super::error::StoreError;
 use super::files::{LOCK, member};
-use crate::os::files::private;
+use crate::os::files::{presence, private};
 
 /// The directory, locked by this process.
 #[derive(Debug)]
@@ -47,6 +47,36 @@ impl StateDir {
         let _ = write_own_pid(&mut lock);
         Ok(Self { _lock: lock })
     }
+}
+
+/// Returns the directory in which `restore` has its lock and its temporary files.
+pub fn restore_directory(state_dir: &Path) -> PathBuf {
+    state_dir.join("restore")
+}
+
+/// Takes the lock that one `restore` at a time holds, until the result is dropped. Unlike that of [`StateDir`], it can be
+/// queried without being taken.
+///
+/// # Errors
+/// [`StoreError::InUse`] if another process holds the lock, otherwise [`StoreError::Io`].
+pub fn lock_restore(state_dir: &Path) -> Result<File, StoreError> {
+    let directory = restore_directory(state_dir);
+    private::create_dir(&directory).map_err(|error| StoreError::io("create", &directory, error))?;
+
+    let path = directory.join(LOCK);
+    let file = private::open(&path).map_err(|error| StoreError::io("open", &path, error))?;
+    if !presence::lock(&file).map_err(|error| StoreError::io("lock", &path, error))? {
+        return Err(StoreError::InUse {
+            pid: presence::holder(&path),
+            path: directory,
+        });
+    }
+    Ok(file)
+}
+
+/// Returns whether another process holds [`lock_restore`].
+pub fn is_restore_running(state_dir: &Path) -> bool {
+    presence::is_locked(&restore_directory(state_dir).join(LOCK))
 }
 
 fn write_own_pid(lock: &mut File) -> io::Result<()> {

@@ -30,5 +30,7 @@ pub use exit_record::ExitRecord;
 pub use file::{StateFile, with_timeout};
 pub use files::*;
 pub use formats::{AgentState, FenceState, Home, Member};
-pub use lock::{StateDir, check_lock_file, cluster_mismatch, lock_holder};
+pub use lock::{
+    StateDir, check_lock_file, cluster_mismatch, is_restore_running, lock_holder, lock_restore, restore_directory,
+};
 pub use persisted::Persisted;

@@ -23,15 +23,15 @@ pub(super) fn scope(config: &Config, roles: &Roles) -> Scope {
     Scope {
         paths: Vec::new(),
         heartbeat_schema: config.heartbeat.schema.clone(),
-        managed_users: managed_users(config, roles),
+        managed_users: managed_users(config, &roles.topology, &roles.tree.now()),
         accepted_rows: roles.topology.accepted_rows.clone(),
     }
 }
 
 /// Returns the names of the replication accounts, and of the agent's account and role.
-fn managed_users(config: &Config, roles: &Roles) -> BTreeSet<String> {
-    let mut users: BTreeSet<String> = roles.topology.durability.accounts.values().flatten().cloned().collect();
-    for agent in roles.tree.now().agents.values() {
+pub(crate) fn managed_users(config: &Config, topology: &Topology, snapshot: &ClusterSnapshot) -> BTreeSet<String> {
+    let mut users: BTreeSet<String> = topology.durability.accounts.values().flatten().cloned().collect();
+    for agent in snapshot.agents.values() {
         users.insert(agent.record.replication_user.clone());
     }
 
@@ -140,7 +140,7 @@ async fn open_reader(target: &Target, expected_uuid: Option<&str>) -> Result<Rea
         Ok(Err(missing_privileges)) => {
             let problem = format!("the account {} lacks {}", target.user(), missing_privileges.join(", "));
             let hint = match expected_uuid {
-                Some(_) => grant_hint("on the primary", AGENT_ROLE),
+                Some(_) => grant_hint_for_members(),
                 None => grant_hint("there", target.user()),
             };
             return Err(Message::new(problem).with_hint(hint));
@@ -154,6 +154,11 @@ async fn open_reader(target: &Target, expected_uuid: Option<&str>) -> Result<Rea
         return Err(Message::new(problem).with_hint("see 'mysql-ha-agent status'"));
     }
     Ok(reader)
+}
+
+/// Tells the operator how to let the agent read all data on all members.
+pub(crate) fn grant_hint_for_members() -> String {
+    grant_hint("on the primary", AGENT_ROLE)
 }
 
 /// Tells the operator where and how to grant the privileges that `verify` needs.

@@ -3,7 +3,7 @@
 
 pub(crate) mod automatic;
 mod checkpoint;
-mod connect;
+pub(crate) mod connect;
 mod keyless;
 mod objects;
 mod pace;

@@ -291,6 +291,7 @@ pub fn write(purpose: Purpose, ops: Vec<Op>) -> Write {
 /// Returns a `topology` record without a primary or members.
 pub fn topology(epoch: u64) -> Record {
     Record::Topology(Box::new(Topology {
+        went_back: None,
         link: None,
         verification: Default::default(),
         comparison: None,
@@ -365,6 +366,7 @@ pub fn lease(name: &str, epoch: u64, sequence: u64) -> Lease {
 /// Returns the record of an agent that is starting and has not observed its server.
 pub fn record(name: &str, instance: &str) -> AgentRecord {
     AgentRecord {
+        restore: None,
         link: None,
         needs_operator: false,
         name: name.into(),

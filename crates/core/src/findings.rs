@@ -10,7 +10,7 @@ use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::platform::{Platform, Remedy};
 use crate::model::records::{
-    AgentRecord, Durability, DurabilityMode, DurabilitySettings, IoStall, Restore, RestorePhase, Rotation,
+    AgentRecord, Durability, DurabilityMode, DurabilitySettings, IoStall, Restore, RestorePhase, RestoreRun, Rotation,
     ServerRecord, Stage, Topology,
 };
 use crate::model::service::SLOW_COMMIT;
@@ -244,30 +244,69 @@ pub fn duplicate_server_id<'a>(mut others: impl Iterator<Item = &'a AgentRecord>
     Some(Message::new(problem).with_hint("give each server its own server_id in my.cnf"))
 }
 
-/// Describes the restore on the member `name`, with the next command as a hint. `restore` is `None` if ZooKeeper has no
-/// record of it, and only that host knows about it.
-pub fn restore(name: &str, restore: Option<&Restore>) -> Message {
-    // The records do not show whether the subcommand has ended.
-    describe_restore(name, restore, "unless it is still running, ")
+const REJOIN: &str = "mysql-ha-agent restore --rejoin";
+
+/// Describes the restore on the member `name`, with the next command as a hint.
+pub fn restore(snapshot: &ClusterSnapshot, name: &str) -> Message {
+    // Without the agent's report, it is unknown whether the subcommand has ended.
+    const CAVEAT: &str = "unless it is still running, ";
+
+    let Some(restore) = snapshot.restore_of(name) else {
+        return Message::new("a restore is unfinished").with_hint(format!("{CAVEAT}run '{REJOIN}' on {name}"));
+    };
+    if let Some(problem) = failed_restore(snapshot, name) {
+        return problem;
+    }
+
+    let Some(run) = restore_run(snapshot, name).filter(|run| run.is_running) else {
+        return describe_restore(name, restore, CAVEAT);
+    };
+    if restore.phase == RestorePhase::Ready {
+        return stopped_restore(name, restore).map_text(|text| format!("{text} (now {})", run.describe()));
+    }
+    Message::new(format!("restore: {}", run.describe()))
+}
+
+/// Describes a restore on the member `name` that has ended halfway. `None` if there is none.
+pub fn failed_restore(snapshot: &ClusterSnapshot, name: &str) -> Option<Message> {
+    let restore = snapshot.restore_of(name)?;
+    let run = restore_run(snapshot, name)?;
+    if run.is_running || restore.phase == RestorePhase::Ready {
+        return None;
+    }
+
+    Some(match &run.failure {
+        Some(failure) => failure.clone().context("the restore has failed"),
+        None => stopped_restore(name, restore)
+            .map_text(|_| format!("the restore is no longer running, and is unfinished ({})", run.progress)),
+    })
+}
+
+fn restore_run<'a>(snapshot: &'a ClusterSnapshot, name: &str) -> Option<&'a RestoreRun> {
+    snapshot.agents.get(name)?.record.restore.as_ref()
 }
 
 /// Like [`restore`], for a caller that knows that the subcommand has ended.
-pub fn stopped_restore(name: &str, restore: Option<&Restore>) -> Message {
+pub fn stopped_restore(name: &str, restore: &Restore) -> Message {
     describe_restore(name, restore, "")
 }
 
+/// Returns the hints after a restore that would fail again with the same backup.
+pub fn after_bad_backup(name: &str) -> Vec<String> {
+    vec![
+        format!("restore another backup with 'mysql-ha-agent restore --from' on {name}"),
+        format!("to call it off, run '{REJOIN}' there"),
+    ]
+}
+
 /// Describes the phase of a restore. `caveat` is put before each hint that says to repeat a subcommand.
-fn describe_restore(name: &str, restore: Option<&Restore>, caveat: &str) -> Message {
-    const REJOIN: &str = "mysql-ha-agent restore --rejoin";
+fn describe_restore(name: &str, restore: &Restore, caveat: &str) -> Message {
     const DISCARD: &str = "mysql-ha-agent restore --discard-later-writes";
 
     let repeat = |command: &str| format!("{caveat}run '{command}' on {name}");
-    let Some(Restore {
+    let Restore {
         phase, command, target, ..
-    }) = restore
-    else {
-        return Message::new("a restore is unfinished").with_hint(repeat(REJOIN));
-    };
+    } = restore;
 
     let cancel = format!("to call it off, run '{REJOIN}' there");
     match phase {
@@ -277,6 +316,11 @@ fn describe_restore(name: &str, restore: Option<&Restore>, caveat: &str) -> Mess
         RestorePhase::RollingForward => Message::new(format!("restore: rolling forward to {target}"))
             .with_hint(repeat(command))
             .with_hint(cancel),
+        RestorePhase::Ready if !restore.schemas.is_empty() => {
+            Message::new(format!("partly restored to {target}, and out of service")).with_hint(format!(
+                "copy the rows that you need to the primary, then run '{REJOIN}' on {name}, which clones it"
+            ))
+        }
         RestorePhase::Ready => Message::new(format!("restored to {target}, and out of service"))
             .with_hint(format!(
                 "copy the rows that you need to the primary, then run '{REJOIN}' on {name}, which gives up the \

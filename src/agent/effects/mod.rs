@@ -11,5 +11,4 @@ pub mod hooks;
 pub mod persistence;
 pub(crate) mod rejoin;
 mod relay_log;
-mod saved_rows;
 pub(crate) mod unit;

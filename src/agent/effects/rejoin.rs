@@ -10,9 +10,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::saved_rows;
 use crate::agent::context::TaskContext;
 use crate::agent::shared::now;
+use crate::local_server::saved_rows;
 use crate::mysql::actions::clone;
 use crate::mysql::actions::control::ControlError;
 use crate::mysql::admin::clone_checks;
@@ -22,6 +22,7 @@ use crate::store::{self, StoreError, with_timeout};
 use mysql_ha_core::model::action::{Action, MysqlAction};
 use mysql_ha_core::model::filtered::FilteredData;
 use mysql_ha_core::model::message::Message;
+use mysql_ha_core::model::records::{ComparisonReport, RestoreRun};
 use mysql_ha_core::model::rejoin::{
     CloneParams, CloneProgress, CloneRecord, CloneState, CloneStatus, RejoinRequest, RejoinResult,
 };
@@ -34,6 +35,25 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for disk I/O. A clone does not start after a timeout.
 const DISK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Publishes the progress of saving rows, until it is dropped.
+struct Progress<'a>(&'a TaskContext);
+
+impl Progress<'_> {
+    fn show(&self, text: String) {
+        let report = ComparisonReport {
+            is_running: true,
+            detail: Message::new(text),
+        };
+        self.0.shared.server.update(|server| server.comparison = Some(report));
+    }
+}
+
+impl Drop for Progress<'_> {
+    fn drop(&mut self) {
+        self.0.shared.server.update(|server| server.comparison = None);
+    }
+}
 
 /// Tracks rejoin requests, restores and clones until the program ends. `state_changes` signals changes in `state_dir`,
 /// and `results` receives the results of finished requests.
@@ -56,6 +76,7 @@ pub(crate) async fn watch_rejoins(
         }
 
         poll_restore(&ctx).await;
+        poll_restore_run(&ctx).await;
         poll_saved_rows(&ctx).await;
         poll_request(&ctx).await;
         if ctx.shared.server.inspect(|server| server.clone_record.is_some()) {
@@ -80,6 +101,27 @@ async fn poll_restore(ctx: &TaskContext) {
             forget_reboot_while_relaxed(server, boot_id);
         }
     });
+}
+
+/// Tracks the progress of `restore`, and whether its process lives.
+async fn poll_restore_run(ctx: &TaskContext) {
+    let state_dir = ctx.config.state_dir.clone();
+    let read = move || {
+        // In this order, a command that ends in between is not taken for a killed one.
+        let was_running = store::is_restore_running(&state_dir);
+        let run = store::restore_run(&state_dir).try_read()?;
+        Ok(run.map(|run| RestoreRun {
+            is_running: run.is_running && (was_running || store::is_restore_running(&state_dir)),
+            ..run
+        }))
+    };
+    let Ok(run) = with_timeout(DISK_TIMEOUT, read).await else {
+        return;
+    };
+
+    if ctx.shared.server.inspect(|server| server.restore_run != run) {
+        ctx.shared.server.update(|server| server.restore_run = run);
+    }
 }
 
 /// Tracks the files with saved rows, which are reported until an operator deletes them.
@@ -272,9 +314,11 @@ pub(crate) async fn prepare_clone(
     // With a state file, an earlier attempt has saved the rows, and the server has not replicated since.
     let has_state_file = server.inspect(|server| server.clone_record.is_some());
     if !has_state_file && !plan.unproven.is_empty() {
+        let progress = Progress(ctx);
+        let show = |table| progress.show(format!("before its clone, {table}"));
         tokio::select! {
-            saved = saved_rows::save(ctx, plan) => match saved {
-                Ok(()) => {}
+            saved = saved_rows::save(&ctx.config, &ctx.target, plan, show) => match saved {
+                Ok(_) => {}
                 Err(why) if plan.allow_data_loss => {
                     warn!(event = "rejoin", operation, "--allow-data-loss accepts that no rows are saved: {why}");
                 }

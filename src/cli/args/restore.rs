@@ -9,7 +9,6 @@ use jiff::Timestamp;
 use crate::os::runtime::exit::{SubcommandError, usage};
 use crate::restore::target::{self, Target};
 use crate::restore::{Options, Step, find};
-use mysql_ha_core::model::rejoin::TableName;
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
@@ -37,12 +36,12 @@ const NOT_FINDING: [&str; 6] = [
 
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct RestoreArgs {
-    /// List the transactions that touched this table; change nothing
-    #[arg(long, value_name = "SCHEMA.TABLE", value_parser = table, conflicts_with_all = NOT_FINDING)]
+    /// List the transactions that touched this table, or any table of SCHEMA; change nothing
+    #[arg(long, value_name = "SCHEMA.TABLE", value_parser = scope, conflicts_with_all = NOT_FINDING)]
     #[arg(help_heading = FIND)]
-    find: Option<TableName>,
+    find: Option<find::Scope>,
 
-    /// Start of the span, in this host's time zone [default: an hour before its end]
+    /// Start of the span, such as 14:00 or '10 minutes ago' [default: an hour before its end]
     #[arg(long, value_name = "TIME", value_parser = target::parse_time, help_heading = FIND)]
     #[arg(requires = "find", conflicts_with_all = NOT_FINDING)]
     since: Option<Timestamp>,
@@ -58,7 +57,7 @@ pub struct RestoreArgs {
 
     /// REPLACE ALL DATA on this replica with this dump, which may be compressed with gzip or zstd
     ///
-    /// Without it, the server must be in maintenance, and have a physical backup.
+    /// Use - for standard input. Without the option, the server must be in maintenance, and have a physical backup.
     #[arg(long, value_name = "FILE", help_heading = LOAD)]
     from: Option<PathBuf>,
 
@@ -107,7 +106,7 @@ impl RestoreArgs {
     /// Returns the options of `--find`, if it is given.
     pub(crate) fn search(&self) -> Option<find::Options> {
         Some(find::Options {
-            table: self.find.clone()?,
+            scope: self.find.clone()?,
             since: self.since,
             until: self.until,
             limit: self.limit.get(),
@@ -146,13 +145,16 @@ impl RestoreArgs {
     }
 }
 
-/// Parses `SCHEMA.TABLE`. Either part may be in backticks.
-fn table(text: &str) -> Result<TableName, SubcommandError> {
-    match text.split_once('.') {
-        Some((schema, table)) if !schema.is_empty() && !table.is_empty() => Ok(TableName {
-            schema: schema.trim_matches('`').to_owned(),
-            table: table.trim_matches('`').to_owned(),
-        }),
-        _ => Err(usage("expected SCHEMA.TABLE")),
+/// Parses `SCHEMA.TABLE`, `SCHEMA.*` or `SCHEMA`. Either part may be in backticks.
+fn scope(text: &str) -> Result<find::Scope, SubcommandError> {
+    let (schema, table) = text.split_once('.').unwrap_or((text, "*"));
+    let has_pattern = schema.contains('*') || (table != "*" && table.contains('*') && !table.starts_with('`'));
+    if schema.is_empty() || table.is_empty() || has_pattern {
+        return Err(usage("expected SCHEMA.TABLE, or SCHEMA for all of its tables"));
     }
+
+    Ok(find::Scope {
+        schema: schema.trim_matches('`').to_owned(),
+        table: (table != "*").then(|| table.trim_matches('`').to_owned()),
+    })
 }

@@ -156,7 +156,7 @@ impl ProgressDisplay {
     fn end(&mut self) {
         if self.is_bar_shown {
             self.is_bar_shown = false;
-            eprintln!();
+            print_stderr("");
         }
     }
 }

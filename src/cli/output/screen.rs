@@ -6,7 +6,8 @@ use crate::os::runtime::hint;
 
 /// Prints an error or a progress message to stderr, with each hint on its own line.
 pub(crate) fn print_stderr(message: &str) {
-    eprintln!("{}", hint::on_own_line(message.trim_end()));
+    // A subcommand may outlive its terminal.
+    let _ = writeln!(io::stderr(), "{}", hint::on_own_line(message.trim_end()));
 }
 
 /// The output mode for stdout. The default appends plain text.

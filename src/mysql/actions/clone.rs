@@ -141,7 +141,7 @@ pub(crate) async fn start(
 
 const LOADED: &str = "SELECT COUNT(*) AS loaded FROM information_schema.PLUGINS \
      WHERE PLUGIN_NAME = 'clone' AND PLUGIN_STATUS = 'ACTIVE'";
-const INSTALL: &str = "INSTALL PLUGIN clone SONAME 'mysql_clone.so'";
+pub(crate) const INSTALL: &str = "INSTALL PLUGIN clone SONAME 'mysql_clone.so'";
 
 /// Describes a recipient without the plugin.
 pub(crate) fn missing_plugin() -> Message {

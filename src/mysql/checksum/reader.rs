@@ -25,6 +25,9 @@ pub(crate) const MAX_STATEMENT_TIME: Duration = Duration::from_secs(10);
 /// The same for a statement that reads a whole table, and ends early if it is in another session's way.
 pub(crate) const MAX_TABLE_TIME: Duration = Duration::from_secs(600);
 
+/// The same for a statement whose result must be of one moment, however large the table is.
+const MAX_SCAN_TIME: Duration = Duration::from_hours(24);
+
 /// How often to look for a session that such a statement may keep waiting.
 const WAITER_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -73,6 +76,14 @@ impl Summary {
     pub(crate) fn matches(&self, other: &Self) -> bool {
         self.digest.is_some() && self.digest == other.digest
     }
+}
+
+/// A foreign key, and which changes of the parent it passes on to the child.
+pub(crate) struct ForeignKey {
+    pub child: TableName,
+    pub parent: TableName,
+    pub follows_updates: bool,
+    pub follows_deletes: bool,
 }
 
 /// A connection with the session settings that hashing needs.
@@ -132,6 +143,31 @@ impl Reader {
         Ok(gtids.executed.union(&gtids.committing))
     }
 
+    /// Returns the transactions that every later statement will see.
+    pub(crate) async fn executed(&mut self) -> Result<GtidSet, MysqlError> {
+        Ok(self.connection.gtids(RESPONSE_TIMEOUT).await?.executed)
+    }
+
+    /// Lists the foreign keys.
+    pub(crate) async fn foreign_keys(&mut self) -> Result<Vec<ForeignKey>, MysqlError> {
+        let sql = "SELECT CONSTRAINT_SCHEMA, TABLE_NAME, UNIQUE_CONSTRAINT_SCHEMA, REFERENCED_TABLE_NAME, \
+             UPDATE_RULE IN ('CASCADE', 'SET NULL') AS follows_updates, \
+             DELETE_RULE IN ('CASCADE', 'SET NULL') AS follows_deletes FROM information_schema.REFERENTIAL_CONSTRAINTS";
+        let name = |row: &Row, schema: &str, table: &str| TableName {
+            schema: row.text_or_empty(schema),
+            table: row.text_or_empty(table),
+        };
+
+        let rows = self.rows(sql).await?;
+        let keys = rows.iter().map(|row| ForeignKey {
+            child: name(row, "CONSTRAINT_SCHEMA", "TABLE_NAME"),
+            parent: name(row, "UNIQUE_CONSTRAINT_SCHEMA", "REFERENCED_TABLE_NAME"),
+            follows_updates: row.is_on("follows_updates"),
+            follows_deletes: row.is_on("follows_deletes"),
+        });
+        Ok(keys.collect())
+    }
+
     /// Waits up to a second for `position`. Returns how many of its transactions are still to be executed.
     pub(crate) async fn catch_up(&mut self, position: &GtidSet) -> Result<u64, MysqlError> {
         let sql = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{position}', 1) AS late");
@@ -166,10 +202,31 @@ impl Reader {
         if !reads_whole_table {
             return self.connection.map_rows(sql.as_bytes(), RESPONSE_TIMEOUT, map).await;
         }
+        self.map_rows_unless_in_the_way(sql, MAX_TABLE_TIME, map).await
+    }
 
+    /// Selects `list` from all of `table`, a quoted name, in one statement. It is interrupted if a session waits.
+    pub(super) async fn scan(
+        &mut self,
+        list: &str,
+        table: &str,
+        visit: impl FnMut(Row) + Send,
+    ) -> Result<(), MysqlError> {
+        let limit = MAX_SCAN_TIME.as_millis();
+        let sql = format!("SELECT /*+ MAX_EXECUTION_TIME({limit}) */ {list} FROM {table}");
+        self.map_rows_unless_in_the_way(&sql, MAX_SCAN_TIME, visit).await?;
+        Ok(())
+    }
+
+    async fn map_rows_unless_in_the_way<T: Send>(
+        &mut self,
+        sql: &str,
+        limit: Duration,
+        map: impl FnMut(Row) -> T + Send,
+    ) -> Result<Vec<T>, MysqlError> {
         let id = self.connection.id();
         tokio::select! {
-            result = self.connection.map_rows(sql.as_bytes(), MAX_TABLE_TIME + RESPONSE_TIMEOUT, map) => result,
+            result = self.connection.map_rows(sql.as_bytes(), limit + RESPONSE_TIMEOUT, map) => result,
             never = interrupt_for_waiters(&mut self.watcher, id) => match never {},
         }
     }

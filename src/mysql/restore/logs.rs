@@ -1,15 +1,18 @@
 //! Reads a member's binary logs as a replica would, so encrypted and compressed logs need nothing special.
 
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Write};
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use jiff::Timestamp;
-use mysql_async::binlog::events::{Event, EventData, GtidEvent, RowsEventData};
+use mysql_async::binlog::events::{Event, EventData, GtidEvent, RowsEventData, TableMapEvent};
+use mysql_async::binlog::row::BinlogRow;
 use mysql_async::binlog::{BinlogChecksumAlg, BinlogVersion, EventType};
 use mysql_async::{BinlogStream, BinlogStreamRequest};
 use mysql_ha_client::driver;
 
+use crate::mysql::checksum::sums::{Layout, RowHash};
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Connection, STATEMENT_TIMEOUT, Target, literal, within};
 use mysql_ha_core::model::gtid::GtidSet;
@@ -33,8 +36,18 @@ pub(crate) struct Logs {
 /// A place between two transactions.
 #[derive(Debug, Clone)]
 pub(crate) struct Position {
-    file: String,
-    offset: u64,
+    pub(super) file: String,
+    pub(super) offset: u64,
+}
+
+impl Position {
+    /// Returns the place after `transaction`, which begins here.
+    pub(crate) fn after(&self, transaction: &Transaction) -> Self {
+        Self {
+            file: self.file.clone(),
+            offset: self.offset + transaction.bytes,
+        }
+    }
 }
 
 impl Logs {
@@ -92,8 +105,8 @@ impl Logs {
         let conn = Connection::open(&self.target, STATEMENT_TIMEOUT).await?;
         let at = conn.at().to_owned();
 
-        // The server id 0 displaces no replica.
-        let request = BinlogStreamRequest::new(0)
+        // The driver registers as a replica. The server would never forget one with the id 0.
+        let request = BinlogStreamRequest::new(unused_server_id())
             .with_non_blocking()
             .with_filename(start.file.as_bytes())
             .with_pos(start.offset);
@@ -113,6 +126,12 @@ impl Logs {
             place: Place::BetweenTransactions,
         })
     }
+}
+
+/// Returns a random `server_id` in the upper half of the 32-bit range.
+pub(super) fn unused_server_id() -> u32 {
+    let random_bits = RandomState::new().hash_one(()) as u32;
+    random_bits | (1 << 31)
 }
 
 /// Reads a file's second event, `Previous_gtids`.
@@ -175,18 +194,71 @@ pub(crate) struct Statement<'a> {
     pub body: &'a [u8],
 }
 
+/// What a row event does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(serialize_all = "UPPERCASE")]
+pub(crate) enum Change {
+    Insert,
+    Update,
+    Delete,
+}
+
 /// The contents of a row event.
-pub(crate) struct Rows {
-    /// `INSERT`, `UPDATE` or `DELETE`.
-    pub kind: &'static str,
-    /// `None` if they cannot be decoded.
-    pub count: Option<u64>,
+pub(crate) struct Rows<'a> {
+    pub table: TableName,
+    pub change: Change,
+    data: RowsEventData<'a>,
+    map: &'a TableMapEvent<'a>,
+}
+
+/// One row before and after a change.
+pub(crate) struct ChangedRow {
+    pub before: Option<RowHash>,
+    pub after: Option<RowHash>,
+}
+
+impl Rows<'_> {
+    /// Returns the number of rows, or `None` if they cannot be decoded.
+    pub(crate) async fn count(&self) -> Option<u64> {
+        let count = async {
+            let mut count = 0;
+            for row in self.data.rows(self.map) {
+                row?;
+                count += 1;
+            }
+            Ok(count)
+        };
+        driver::contained(count).await.ok()
+    }
+
+    /// Returns the hashes of the rows. `None` unless the event has all values of all columns of `layout`.
+    pub(crate) async fn hashes(&self, layout: &Layout) -> Option<Vec<ChangedRow>> {
+        let hash = |image: BinlogRow| layout.hash(image).ok_or(io::Error::from(io::ErrorKind::InvalidData));
+        let hashes = async {
+            let mut hashes = Vec::new();
+            for row in self.data.rows(self.map) {
+                let (before, after) = row?;
+                hashes.push(ChangedRow {
+                    before: before.map(hash).transpose()?,
+                    after: after.map(hash).transpose()?,
+                });
+            }
+            Ok(hashes)
+        };
+        driver::contained(hashes).await.ok()
+    }
 }
 
 impl Entry {
     /// Writes the event as it is in a binary log.
     pub(crate) fn write(&self, file: impl Write) -> io::Result<()> {
         self.event.write(BinlogVersion::Version4, file)
+    }
+
+    /// Returns whether this is the first of the two phases of an XA transaction's commit.
+    pub(crate) fn prepares_xa(&self) -> bool {
+        let is_one_phase = self.event.data().first() != Some(&0);
+        self.event.header().event_type() == Ok(EventType::XA_PREPARE_LOG_EVENT) && !is_one_phase
     }
 
     /// Returns the SQL statement of a query event, or `None` for any other event.
@@ -285,33 +357,26 @@ impl Reader<'_> {
         Ok(None)
     }
 
-    /// Returns the rows of `table` that the latest entry changes, if any.
-    pub(crate) async fn rows(&self, entry: &Entry, table: &TableName) -> Option<Rows> {
-        let Ok(Some(EventData::RowsEvent(rows))) = entry.event.read_data() else {
+    /// Returns the rows that the latest entry changes, or `None` if it is no row event.
+    pub(crate) fn rows<'a>(&'a self, entry: &'a Entry) -> Option<Rows<'a>> {
+        let Ok(Some(EventData::RowsEvent(data))) = entry.event.read_data() else {
             return None;
         };
-        let map = self.stream.get_tme(rows.table_id())?;
-        if map.database_name() != table.schema || map.table_name() != table.table {
-            return None;
-        }
+        let map = self.stream.get_tme(data.table_id())?;
 
-        let kind = match rows {
-            RowsEventData::WriteRowsEvent(_) | RowsEventData::WriteRowsEventV1(_) => "INSERT",
-            RowsEventData::DeleteRowsEvent(_) | RowsEventData::DeleteRowsEventV1(_) => "DELETE",
-            _ => "UPDATE",
-        };
-
-        let count = async {
-            let mut count = 0;
-            for row in rows.rows(map) {
-                row?;
-                count += 1;
-            }
-            Ok(count)
+        let change = match data {
+            RowsEventData::WriteRowsEvent(_) | RowsEventData::WriteRowsEventV1(_) => Change::Insert,
+            RowsEventData::DeleteRowsEvent(_) | RowsEventData::DeleteRowsEventV1(_) => Change::Delete,
+            _ => Change::Update,
         };
         Some(Rows {
-            kind,
-            count: driver::contained(count).await.ok(),
+            table: TableName {
+                schema: map.database_name().into_owned(),
+                table: map.table_name().into_owned(),
+            },
+            change,
+            data,
+            map,
         })
     }
 

@@ -1,15 +1,15 @@
 //! The server that is being restored, through an administrator's account. Nothing here is logged.
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::logs::unused_server_id;
 use super::objects::{self, Object, SYSTEM_SCHEMAS};
 use crate::mysql::actions::control::{ControlError, Settings};
-use crate::mysql::actions::{events, replicate};
+use crate::mysql::actions::{clone, events, replicate};
 use crate::mysql::admin::restored::AdminLogin;
 use crate::mysql::connection::dialect::Version;
 use crate::mysql::connection::error::MysqlError;
@@ -24,14 +24,17 @@ use crate::mysql::sessions::unlogged::DISABLE_LOGGING;
 use crate::store;
 use mysql_ha_core::model::facts::Channel;
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::rejoin::TableName;
 
 /// The channel that replays the logs.
 const CHANNEL: &str = "mysql_ha_restore";
 /// Dropping a large schema, or rolling back a large transaction, can take long.
 const TIMEOUT: Duration = Duration::from_hours(1);
 /// The global variables that [`Server::isolate`] or a dump changes.
-const OVERRIDDEN_VARIABLES: [&str; 4] = [
+const OVERRIDDEN_VARIABLES: [&str; 6] = [
     "server_id",
+    "innodb_strict_mode",
+    "replica_exec_mode",
     "event_scheduler",
     "log_bin_trust_function_creators",
     "innodb_stats_auto_recalc",
@@ -46,6 +49,48 @@ pub(crate) struct Original {
     /// See [`Server::other_passwords`].
     #[serde(default)]
     other_passwords: Vec<String>,
+    /// See [`Server::extensions`].
+    #[serde(default)]
+    extensions: Vec<String>,
+}
+
+impl Original {
+    /// Returns what must follow a dump's schema `mysql` at once, or a crash of mysqld would lock us out.
+    pub(crate) fn after_system_tables(&self) -> String {
+        let mut statements = vec![self.login.store_password()];
+        statements.extend_from_slice(&self.extensions);
+        statements.join("; ") + ";"
+    }
+}
+
+/// What a replay on top of a dump of some schemas is limited to. The default is no limit.
+#[derive(Default)]
+pub(crate) struct Filters {
+    pub schemas: Vec<String>,
+    /// Their tables that the dump lacks.
+    pub ignored: Vec<TableName>,
+}
+
+impl Filters {
+    /// Returns the statement that sets them on the replay's channel, if there are any.
+    fn statement(&self) -> Option<String> {
+        if self.schemas.is_empty() {
+            return None;
+        }
+
+        let pattern = |schema: &String| {
+            let escaped = schema.replace('\\', r"\\").replace('_', r"\_").replace('%', r"\%");
+            literal(&format!("{escaped}.%"))
+        };
+        let wanted: Vec<String> = self.schemas.iter().map(pattern).collect();
+        let ignored: Vec<String> = self.ignored.iter().map(TableName::quoted).collect();
+        Some(format!(
+            "CHANGE REPLICATION FILTER REPLICATE_WILD_DO_TABLE = ({}), REPLICATE_IGNORE_TABLE = ({}) \
+             FOR CHANNEL '{CHANNEL}'",
+            wanted.join(", "),
+            ignored.join(", ")
+        ))
+    }
 }
 
 pub(crate) struct Server {
@@ -72,7 +117,7 @@ impl Server {
         self.conn.open(STATEMENT_TIMEOUT).await
     }
 
-    async fn run(&mut self, sql: &str) -> Result<(), MysqlError> {
+    pub(crate) async fn run(&mut self, sql: &str) -> Result<(), MysqlError> {
         self.session().await?.run(sql, TIMEOUT).await
     }
 
@@ -100,18 +145,17 @@ impl Server {
             .collect()
     }
 
+    /// Returns the replication channels, except the one that an interrupted replay has left.
+    pub(crate) async fn own_channels(&mut self) -> Result<Vec<Channel>, MysqlError> {
+        let rows = self.conn.rows("SHOW REPLICA STATUS", TIMEOUT).await?;
+        rows.iter()
+            .filter(|row| channel::name(row) != CHANNEL)
+            .map(|row| facts::channel(row, &self.conn.address()))
+            .collect()
+    }
+
     /// Reads what [`Self::isolate`] and a dump would change. `saved` is the result of an interrupted run.
     pub(crate) async fn original(&mut self, saved: Option<Original>) -> Result<Original, MysqlError> {
-        // The interrupted run may have used another administrator, or have left the grant tables unreadable.
-        let login = AdminLogin::read(self.session().await?).await;
-        if let Some(saved) = saved {
-            return Ok(Original {
-                login: login.unwrap_or(saved.login),
-                variables: saved.variables,
-                other_passwords: saved.other_passwords,
-            });
-        }
-
         let mut variables = BTreeMap::new();
         for name in OVERRIDDEN_VARIABLES {
             variables.insert(name.to_owned(), self.variable(name).await?);
@@ -119,11 +163,54 @@ impl Server {
         // `event_scheduler=DISABLED` cannot be changed at runtime.
         variables.retain(|_, value| value != "DISABLED");
 
+        // The interrupted run may have used another administrator, or have left the grant tables unreadable.
+        let login = AdminLogin::read(self.session().await?).await;
+        if let Some(saved) = saved {
+            variables.extend(saved.variables);
+            return Ok(Original {
+                variables,
+                login: login.unwrap_or(saved.login),
+                ..saved
+            });
+        }
+
         Ok(Original {
             variables,
             login: login?,
             other_passwords: self.other_passwords().await?,
+            extensions: self.extensions().await?,
         })
+    }
+
+    /// Returns statements that record the plugins and components that are installed now. A dump has those of another
+    /// server and another time.
+    async fn extensions(&mut self) -> Result<Vec<String>, MysqlError> {
+        const INSERTS: &str = "SELECT CONCAT('INSERT INTO mysql.plugin VALUES (', QUOTE(name), ', ', QUOTE(dl), ')') \
+             FROM mysql.plugin UNION ALL SELECT CONCAT('INSERT INTO mysql.component VALUES (', component_id, ', ', \
+             component_group_id, ', ', QUOTE(component_urn), ')') FROM mysql.component";
+
+        let mut statements = vec![
+            "DELETE FROM mysql.plugin".to_owned(),
+            "DELETE FROM mysql.component".to_owned(),
+        ];
+        statements.extend(self.conn.first_column(INSERTS, STATEMENT_TIMEOUT).await?);
+        Ok(statements)
+    }
+
+    /// Loads the clone plugin, unless the server has it, and adds it to what the `original` keeps.
+    pub(crate) async fn load_clone_plugin(&mut self, original: &mut Original) -> Result<(), MysqlError> {
+        if clone::has_plugin(self.admin()).await? {
+            return Ok(());
+        }
+
+        self.allow_changes().await?;
+        // An interrupted load may have left the row of the dump's server.
+        self.run("DELETE FROM mysql.plugin WHERE name = 'clone'").await?;
+        self.run(clone::INSTALL).await?;
+
+        let keep = "REPLACE INTO mysql.plugin VALUES ('clone', 'mysql_clone.so')";
+        original.extensions.push(keep.to_owned());
+        Ok(())
     }
 
     /// Returns statements that store the present passwords of the administrator's accounts for other hosts, such as
@@ -182,9 +269,10 @@ impl Server {
         semisync::set_replica(&mut self.conn, false).await?;
         semisync::disable_source(&mut self.conn).await?;
 
-        let server_id = random_server_id();
+        let server_id = unused_server_id();
         let sql = format!(
-            "SET GLOBAL read_only=ON, offline_mode=OFF, log_bin_trust_function_creators=ON, server_id={server_id}"
+            "SET GLOBAL read_only=ON, offline_mode=OFF, log_bin_trust_function_creators=ON, innodb_strict_mode=OFF, \
+             replica_exec_mode=STRICT, server_id={server_id}"
         );
         self.run(&sql).await.doing(DOING)
     }
@@ -240,6 +328,30 @@ impl Server {
         self.reset_logs().await
     }
 
+    /// Returns the statement that creates `schema` with the collation that it has now, if it exists.
+    pub(crate) async fn schema_definition(&mut self, schema: &str) -> Result<String, MysqlError> {
+        let sql = format!(
+            "SELECT CONCAT('COLLATE ', DEFAULT_COLLATION_NAME) FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = {}",
+            literal(schema)
+        );
+        let collation = self.conn.first_column(&sql, STATEMENT_TIMEOUT).await?.concat();
+        Ok(format!("CREATE SCHEMA {} {collation}", identifier(schema)))
+    }
+
+    /// Makes the replay leave out these transactions.
+    pub(crate) async fn skip(&mut self, gtids: &GtidSet) -> Result<(), MysqlError> {
+        let missing = gtids.subtract(&self.executed().await?);
+        if missing.is_empty() {
+            return Ok(());
+        }
+        self.run(&format!("SET GLOBAL gtid_purged='+{missing}'")).await
+    }
+
+    /// Makes the replay overwrite a row that is already there, and go on if one is missing.
+    pub(crate) async fn ignore_conflicts(&mut self) -> Result<(), MysqlError> {
+        self.run("SET GLOBAL replica_exec_mode=IDEMPOTENT").await
+    }
+
     /// Drops a general tablespace, if it exists. A dump neither drops nor creates those.
     pub(crate) async fn drop_tablespace(&mut self, name: &str) -> Result<(), MysqlError> {
         let sql = format!(
@@ -288,17 +400,26 @@ impl Server {
 
     /// Makes a loaded dump with these `gtids` effective and durable.
     pub(crate) async fn finish_load(&mut self, original: &Original, gtids: &GtidSet) -> Result<(), MysqlError> {
-        // A row for a plugin that only the dump's server has loaded would keep the agent from installing it.
-        const DELETE_UNLOADED_PLUGINS: &str = "DELETE FROM mysql.plugin \
-             WHERE BINARY name NOT IN (SELECT BINARY PLUGIN_NAME FROM information_schema.PLUGINS)";
-
-        self.run(DELETE_UNLOADED_PLUGINS).await?;
+        self.keep_extensions(original).await?;
         self.keep_login(original).await?;
 
         self.reset_logs().await?;
         self.run(&format!("SET GLOBAL gtid_purged='{gtids}'")).await?;
         self.run("FLUSH LOCAL TABLES").await?;
         self.run("FLUSH LOCAL ENGINE LOGS").await
+    }
+
+    /// Records the plugins and components that the server had before the load.
+    pub(crate) async fn keep_extensions(&mut self, original: &Original) -> Result<(), MysqlError> {
+        self.allow_changes().await?;
+        for sql in &original.extensions {
+            match self.run(sql).await {
+                // An interrupted load has dropped the table. The clone that must follow brings it back.
+                Err(error) if error.is_missing_table() => {}
+                result => result?,
+            }
+        }
+        Ok(())
     }
 
     /// Puts the grant tables into effect, with the administrator's present passwords.
@@ -329,6 +450,7 @@ impl Server {
         source: &Target,
         settings: &Settings,
         state_dir: &Path,
+        filters: &Filters,
         stop: &GtidSet,
     ) -> Result<(), MysqlError> {
         let mut options: ChannelOptions = store::channel_options(state_dir).read().unwrap_or_default();
@@ -341,6 +463,9 @@ impl Server {
 
         let create_channel = replicate::new_channel_statement(source, settings, ca, options);
         self.run(&create_channel).await?;
+        if let Some(set_filters) = filters.statement() {
+            self.run(&set_filters).await?;
+        }
 
         let start = format!("START REPLICA UNTIL SQL_BEFORE_GTIDS='{stop}' FOR CHANNEL '{CHANNEL}'");
         self.run(&start).await
@@ -355,12 +480,6 @@ impl Server {
     pub(crate) async fn restart(&mut self) -> Result<(), MysqlError> {
         self.run("RESTART").await
     }
-}
-
-/// Returns a random `server_id` in the upper half of the 32-bit range.
-fn random_server_id() -> u64 {
-    let random_31_bits = RandomState::new().hash_one(CHANNEL) >> 33;
-    random_31_bits | (1 << 31)
 }
 
 /// Formats a row of `XA RECOVER CONVERT XID` as the argument of `XA ROLLBACK`. Returns `None` if it is malformed.

@@ -4,7 +4,7 @@ mod dry_run;
 mod failover_plan;
 mod handover;
 pub(crate) mod plan;
-pub(super) mod request;
+pub(crate) mod request;
 mod switchover_plan;
 
 use std::time::Duration;

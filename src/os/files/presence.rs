@@ -147,6 +147,11 @@ pub fn holder(path: &Path) -> Option<u32> {
     u32::try_from(locking_pid(&file)?).ok()
 }
 
+/// Returns whether another process has locked `path`. Unlike [`holder`], it sees one in another container too.
+pub fn is_locked(path: &Path) -> bool {
+    File::open(path).is_ok_and(|file| matches!(fcntl_getlk(&file, &Flock::from(FlockType::WriteLock)), Ok(Some(_))))
+}
+
 /// Returns the pid of another process that has locked `file`. `None` if there is none, or it cannot be determined.
 fn locking_pid(file: &File) -> Option<i32> {
     let Ok(Some(conflicting_lock)) = fcntl_getlk(file, &Flock::from(FlockType::WriteLock)) else {

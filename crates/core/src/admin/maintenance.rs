@@ -24,9 +24,9 @@ use crate::recovery::preconditions::count_other_acknowledgers;
 use crate::verification;
 
 /// Describes a member's maintenance, with a hint.
-pub(crate) fn describe(name: &str, entry: &Maintenance) -> Message {
+pub(crate) fn describe(snapshot: &ClusterSnapshot, name: &str, entry: &Maintenance) -> Message {
     if entry.restore.is_some() {
-        return findings::restore(name, entry.restore.as_ref());
+        return findings::restore(snapshot, name);
     }
 
     let since = &entry.at.0;

@@ -20,7 +20,7 @@ use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
 use crate::model::records::{
     Durability, DurabilityMode, IneligibleKind, Lease, Maintenance, MemberState, Mode, Restore, RestorePhase, Role,
-    ServerRecord, Topology,
+    ServerRecord, Topology, WentBack,
 };
 use crate::model::snapshot::{ClusterSnapshot, Versioned};
 use crate::model::time::Wall;
@@ -42,7 +42,7 @@ pub(crate) fn suspend(ctx: &Context<'_>) -> Option<Outcome> {
         return Some(outcome);
     }
 
-    let finding = findings::restore(ctx.me(), ctx.view.snapshot.restore_of(ctx.me()));
+    let finding = findings::restore(&ctx.view.snapshot, ctx.me());
     let outcome = Outcome::wait(Role::Replica, Reason::Restoring, finding);
     Some(match quorum::withdraw_ops(ctx) {
         Some(ops) => outcome.write(Purpose::Withdraw, ops),
@@ -246,6 +246,7 @@ pub fn replace_data(
     Promotable(server): &Promotable<'_>,
     lost: GtidSet,
     recipients: BTreeSet<String>,
+    origin: WentBack,
     now: Wall,
 ) -> Vec<Op> {
     assert!(
@@ -255,6 +256,7 @@ pub fn replace_data(
 
     let mut next = restored_topology(&stopped.topology.record, node, server, lost, now);
     next.discarded = recipients;
+    next.went_back = Some(origin);
 
     // The old watermark has the discarded transactions. The lease stays released, so the promotion need not wait.
     let lease = Lease {
@@ -297,6 +299,7 @@ fn restored_topology(old: &Topology, node: &NodeConfig, server: &ServerRecord, l
         lost,
         detached: old.detached.clone(),
         filters: old.filters.clone(),
+        accepted_rows: old.accepted_rows.clone(),
         link: old.link.clone(),
         unknown: old.unknown.clone(),
         ..Topology::initial(

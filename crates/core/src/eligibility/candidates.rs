@@ -120,8 +120,8 @@ pub fn why_not_promotable(
         let members: Vec<&str> = topology.members.keys().map(String::as_str).collect();
         return Some(format!("{to} is not a cluster member (members: {})", members.join(", ")).into());
     };
-    if let Some(restore) = snapshot.restore_of(to) {
-        return Some(findings::restore(to, Some(restore)).context(to));
+    if snapshot.restore_of(to).is_some() {
+        return Some(findings::restore(snapshot, to).context(to));
     }
     if snapshot.maintenance_of(to).is_some() {
         let problem = format!("{to} {}", non_sync::cause(snapshot, to));

@@ -12,7 +12,9 @@ use super::gtid::GtidSet;
 use super::high_water_mark::HighWaterMark;
 use super::lifecycle::Lifecycle;
 use super::message::Message;
-use super::records::{CertificateReport, ComparisonReport, Conflict, DivergenceRecord, Rehearsals, Rotation, Stage};
+use super::records::{
+    CertificateReport, ComparisonReport, Conflict, DivergenceRecord, Rehearsals, RestoreRun, Rotation, Stage,
+};
 use super::rejoin::{CloneProgress, CloneRecord, RejoinRequest, RejoinResult};
 use super::remote::RemoteView;
 use super::results::ActionResults;
@@ -136,6 +138,8 @@ pub struct Server {
     pub clone_record: Option<CloneRecord>,
     /// Whether `restore` is changing the server, or was interrupted in that. This is known without ZooKeeper.
     pub has_restore_file: bool,
+    /// The last `restore` command on this host, unless it has succeeded.
+    pub restore_run: Option<RestoreRun>,
     /// The server's clone status. Read only while `clone_record` is set.
     pub cloning: Option<CloneProgress>,
     /// The result of the last `rejoin` request.

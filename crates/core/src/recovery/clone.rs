@@ -151,7 +151,7 @@ pub(crate) fn give_up(operation: &str, why: impl Into<Message>) -> Outcome {
     finish(
         operation,
         Reason::Rebuilding,
-        Message::new("gave up, and this server's data is unchanged").and(why),
+        Message::new("gave up before the clone changed any data").and(why),
     )
 }
 

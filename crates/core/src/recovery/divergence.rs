@@ -166,6 +166,7 @@ mod tests {
             sync_replicas: 1,
         };
         Topology {
+            went_back: None,
             link: None,
             verification: Default::default(),
             comparison: None,

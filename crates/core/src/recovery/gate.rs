@@ -143,7 +143,12 @@ pub fn plan(snapshot: &ClusterSnapshot, topology: &Topology, name: &str, donor: 
 }
 
 /// Returns the rows of the member `name` that no comparison has found on the primary.
-fn unproven_rows(snapshot: &ClusterSnapshot, topology: &Topology, name: &str) -> UnprovenRows {
+pub fn unproven_rows(snapshot: &ClusterSnapshot, topology: &Topology, name: &str) -> UnprovenRows {
+    // They are a dump's. The member's own rows have passed the gate before the load.
+    if snapshot.restore_of(name).is_some_and(|restore| restore.dump.is_some()) {
+        return UnprovenRows::Of(BTreeSet::new());
+    }
+
     // A comparison leaves out what the filters exclude.
     if DataState::of(snapshot, topology, name).may_be_erased() && topology.filters.is_empty() {
         UnprovenRows::Of(topology.accepted_rows.clone())

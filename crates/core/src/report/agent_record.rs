@@ -76,6 +76,7 @@ pub fn agent_record(
         lifecycle: server.lifecycle.clone(),
         comparison: server.comparison.clone(),
         saved_rows: server.saved_rows.clone(),
+        restore: server.restore_run.clone(),
     }
 }
 

@@ -150,6 +150,7 @@ fn after_a_restore_no_other_member_counts() {
         Default::default(),
         [uuid("db1")].into(),
         Default::default(),
+        Default::default(),
     );
     let [
         Op::Set(Path::Lease, Record::Lease(lease), _),
@@ -181,5 +182,13 @@ fn a_server_that_wrote_discarded_transactions_needs_a_new_uuid() {
     let server = restore::check_promotable(&view.config, &view.snapshot, &executed).unwrap();
 
     let lost = GtidSet::all_of(&uuid("db2"));
-    let _ = restore::replace_data(&view.config, &stopped, &server, lost, [].into(), Default::default());
+    let _ = restore::replace_data(
+        &view.config,
+        &stopped,
+        &server,
+        lost,
+        [].into(),
+        Default::default(),
+        Default::default(),
+    );
 }

@@ -78,6 +78,7 @@ mod tests {
             "link": {"id": "x", "remote": {"kind": "server", "address": "b:1"}, "generation": 1, "standby": true,
                 "leader": "db1", "local": "", "gtid_reset": {"phase": "requested"}, "unverified": null},
             "forgotten": {"before": "", "after": ""},
+            "went_back": {"by": "ann", "boot_id": "b", "stopping_since_ns": 1},
             "verification": {"db1": {"server_uuid": "u", "clone": {"origin": "v", "began": ""}}},
         });
         assert_eq!(

@@ -41,6 +41,10 @@ pub(super) fn all_problems(snapshot: &ClusterSnapshot, members: &MemberGroups<'_
         problems.extend(member_problems(snapshot, member, evictions.get(&member.name)));
     }
 
+    for member in members.all {
+        let failure = findings::failed_restore(snapshot, &member.name);
+        problems.extend(failure.map(|failure| failure.context(&member.name)));
+    }
     for member in &members.in_setup {
         problems.push(member.message().context(&member.name));
     }

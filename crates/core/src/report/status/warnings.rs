@@ -31,8 +31,11 @@ pub(super) fn all_warnings(
     warnings.extend(unmonitored_old_server(snapshot));
 
     for member in members.all {
-        if let Some(entry) = &member.maintenance {
-            warnings.push(maintenance::describe(&member.name, entry).context(&member.name));
+        let is_a_problem = findings::failed_restore(snapshot, &member.name).is_some();
+        if let Some(entry) = &member.maintenance
+            && !is_a_problem
+        {
+            warnings.push(maintenance::describe(snapshot, &member.name, entry).context(&member.name));
         }
     }
     for member in &members.rejoining {

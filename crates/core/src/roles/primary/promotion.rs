@@ -16,7 +16,7 @@ use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{
-    HistoryRecord, Ineligibility, IneligibleKind, Phases, Progress, Role, SwitchoverRequest, Topology,
+    HistoryRecord, Ineligibility, IneligibleKind, Phases, Progress, Role, SwitchoverRequest, Topology, WentBack,
 };
 use crate::model::rule::Rule;
 use crate::model::snapshot::Versioned;
@@ -60,8 +60,8 @@ pub(crate) struct Promotion {
     received: GtidSet,
     /// The GTIDs known to be acknowledged by the last primary.
     expected: GtidSet,
-    /// When the newest heartbeat on this server was written, converted to the local monotonic clock.
-    heartbeat: Option<Moment>,
+    /// See [`outage_start`].
+    outage_since: Option<Moment>,
     /// The durations of the finished phases, including the election's.
     durations: Phases,
 }
@@ -75,13 +75,6 @@ impl Promotion {
             .and_then(|election| election.from.as_deref())
             .or(topology.last_writer.as_deref());
 
-        // The newest heartbeat in restored data is as old as the restore's target, so it does not date the outage.
-        let heartbeat = if topology.reason == Reason::Restored {
-            None
-        } else {
-            newest_heartbeat(ctx)
-        };
-
         Self {
             epoch: topology.epoch,
             cause: topology.reason,
@@ -90,7 +83,7 @@ impl Promotion {
             old_lease: OldLease::new(ctx, term, from, claim),
             received: claim.map(|claim| claim.received.clone()).unwrap_or_default(),
             expected: claim.map_or(&topology.lost, |claim| &claim.expected).clone(),
-            heartbeat,
+            outage_since: outage_start(ctx, topology.reason),
             durations: election.map(|election| election.durations(ctx.now)).unwrap_or_default(),
         }
     }
@@ -117,7 +110,7 @@ impl Promotion {
 
         let fenced = require!(Rule::AwaitOldLease, self.old_lease.wait_for_end(ctx, local, term));
         if ctx.standby().is_some() {
-            self.heartbeat = None;
+            self.outage_since = None;
             // The previous standby leader was not writable.
             local.unfenced = None;
             return lead_standby(ctx, local, &fenced).by(Rule::Publish);
@@ -161,7 +154,7 @@ impl Promotion {
         }
 
         // A switchover target may have claimed with an older probe. Use the one taken after it caught up.
-        self.heartbeat = newest_heartbeat(ctx);
+        self.outage_since = outage_start(ctx, self.cause);
     }
 
     /// Updates the phase for a server that is writable.
@@ -180,6 +173,25 @@ impl Promotion {
 /// Returns whether the holder of the lease must still enable writes and publish itself.
 pub(crate) fn is_needed(ctx: &Context<'_>, topology: &Topology) -> bool {
     !writes::is_published(ctx, topology) && !writes::is_manually_read_only(topology)
+}
+
+/// Returns the restore that has led to a promotion with this `cause`, if one has.
+fn went_back<'a>(ctx: &Context<'a>, cause: Reason) -> Option<&'a WentBack> {
+    if cause != Reason::Restored {
+        return None;
+    }
+    ctx.topology()?.record.went_back.as_ref()
+}
+
+/// Returns the last moment at which the cluster is known to have been writable, on the local monotonic clock.
+fn outage_start(ctx: &Context<'_>, cause: Reason) -> Option<Moment> {
+    if cause != Reason::Restored {
+        return newest_heartbeat(ctx);
+    }
+
+    // The newest heartbeat in restored data is as old as the restore's target.
+    let restore = went_back(ctx, cause)?;
+    (restore.boot_id == ctx.view.config.boot_id).then_some(Moment(restore.stopping_since_ns))
 }
 
 /// Returns when the newest applied heartbeat was written. `None` if that is unknown or predates this host's boot.
@@ -365,8 +377,11 @@ fn history_record(ctx: &Context<'_>, promotion: &Promotion, executed: &GtidSet) 
         received: promotion.received.clone(),
         lost: promotion.expected.subtract(executed),
         executed: executed.clone(),
-        writes_stopped_ms: promotion.heartbeat.map(|heartbeat| in_ms(writable_at.since(heartbeat))),
-        asked_by: request.map(|request| request.by.clone()),
+        writes_stopped_ms: promotion.outage_since.map(|since| in_ms(writable_at.since(since))),
+        asked_by: match went_back(ctx, promotion.cause) {
+            Some(restore) => Some(restore.by.clone()),
+            None => request.map(|request| request.by.clone()),
+        },
         drain: request.and_then(|request| request.drain),
     }
 }

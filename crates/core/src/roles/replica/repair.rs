@@ -169,7 +169,7 @@ pub(super) fn await_maintenance(
         due: ctx.now,
     });
 
-    let text = maintenance::describe(ctx.me(), entry);
+    let text = maintenance::describe(&ctx.view.snapshot, ctx.me(), entry);
     Outcome::wait(Role::Replica, Reason::Maintenance, text)
 }
 

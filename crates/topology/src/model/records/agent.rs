@@ -134,6 +134,48 @@ pub struct AgentRecord {
     /// The files on this host with rows that were saved before a clone.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub saved_rows: Vec<String>,
+    /// The last `restore` command on this host, unless it has succeeded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<RestoreRun>,
+}
+
+/// The state of a `restore` command.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RestoreRun {
+    /// Whether its process lives.
+    pub is_running: bool,
+    /// What it is doing, or was doing when it was killed.
+    pub progress: String,
+    /// About how many more seconds that takes, if it is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub remaining_s: Option<u64>,
+    /// Why it has ended, with the ways on. None if it is running, or was killed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<Message>,
+}
+
+impl RestoreRun {
+    /// Returns the state of a command that is at work.
+    pub fn running(progress: impl Into<String>, remaining: Option<Duration>) -> Self {
+        Self {
+            is_running: true,
+            progress: progress.into(),
+            remaining_s: remaining.map(|remaining| remaining.as_secs()),
+            failure: None,
+        }
+    }
+
+    /// Describes the progress and the remaining time.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        let progress = &self.progress;
+        match self.remaining_s {
+            None => progress.clone(),
+            Some(seconds @ ..120) => format!("{progress}, about {seconds} s to go"),
+            Some(seconds) => format!("{progress}, about {} min to go", seconds / 60),
+        }
+    }
 }
 
 /// The state of a comparison that an agent runs: an automatic one, or the one before a clone.

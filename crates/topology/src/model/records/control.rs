@@ -1,5 +1,7 @@
 //! `control/*`: requests for a switchover, a pause or maintenance.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::history::DrainRecord;
@@ -146,6 +148,12 @@ pub struct Restore {
     /// Some of the cluster's objects that the dump lacks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub omitted: Vec<String>,
+    /// What the dump is known to preserve, such as `characters`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub fidelity: BTreeSet<String>,
+    /// The schemas of a dump that has only some.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub schemas: Vec<String>,
     /// The fields of other releases.
     #[serde(flatten, deserialize_with = "beside_phase")]
     pub unknown: UnknownFields,

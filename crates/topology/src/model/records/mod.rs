@@ -18,8 +18,8 @@ mod verification;
 mod vote;
 
 pub use self::agent::{
-    AgentRecord, ComparisonReport, Intervals, Limits, Mode, PrePromoteRecord, RejoinProgress, RejoinRecord, Role,
-    Rotation, Stage, Stance,
+    AgentRecord, ComparisonReport, Intervals, Limits, Mode, PrePromoteRecord, RejoinProgress, RejoinRecord, RestoreRun,
+    Role, Rotation, Stage, Stance,
 };
 pub use self::bypass::Bypass;
 pub use self::control::{Maintenance, Pause, Progress, Restore, RestorePhase, SwitchoverRequest};
@@ -31,7 +31,7 @@ pub use self::server::{
     CertificateReport, DivergenceRecord, Freshness, IoStall, Rehearsal, Rehearsals, Report, ServerRecord, SourceRecord,
     SourceState,
 };
-pub use self::topology::{Handover, Member, MemberState, Topology};
+pub use self::topology::{Handover, Member, MemberState, Topology, WentBack};
 pub use self::verification::{CloneOrigin, Conflict, Pass, Variants, Verification};
 pub use self::vote::Vote;
 

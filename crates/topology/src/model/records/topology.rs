@@ -75,6 +75,9 @@ pub struct Topology {
     /// The servers in `detached` whose data `restore` has discarded. They are cloned automatically.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub discarded: BTreeSet<String>,
+    /// The `restore` that last took the cluster back, for the history record of the promotion that follows it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub went_back: Option<WentBack>,
     /// The link to this cluster's source or standby, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link: Option<Link>,
@@ -94,6 +97,21 @@ pub struct Topology {
     /// been compared or cloned. A standby has [`Link::unverified`] instead.
     #[serde(flatten, with = "crate::model::unverified::in_topology")]
     pub unverified: Option<Unverified>,
+    /// The fields of other releases.
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
+}
+
+/// Who ran `restore --discard-later-writes`, and when it asked the primary to stop the writes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WentBack {
+    /// The user and the host.
+    pub by: String,
+    /// That host's boot id.
+    pub boot_id: String,
+    /// The moment of the request, in nanoseconds since that boot.
+    pub stopping_since_ns: u64,
     /// The fields of other releases.
     #[serde(flatten)]
     pub unknown: UnknownFields,
@@ -171,6 +189,7 @@ impl Topology {
             verification: BTreeMap::new(),
             comparison: None,
             accepted_rows: BTreeSet::new(),
+            went_back: None,
             unverified: None,
             unknown: UnknownFields::default(),
         }
