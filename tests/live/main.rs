@@ -77,6 +77,7 @@ mod storage;
 mod switchovers;
 mod takeover;
 mod undo;
+mod undo_loading;
 mod undone_fences;
 mod units;
 mod unmanaged;

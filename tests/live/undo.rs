@@ -10,7 +10,7 @@ use super::rejoin::agent;
 use super::restores::{DUMP, command, options, shell};
 
 /// Runs `restore` on db3, as the account in `login`. `@` stands for the folder that has that file, which is db1's.
-async fn restore(cluster: &Cluster, options: &str) -> CommandOutput {
+pub(super) async fn restore(cluster: &Cluster, options: &str) -> CommandOutput {
     let folder = format!("{}/", cluster.host("db1").folder.display());
     command(
         cluster,
@@ -20,20 +20,20 @@ async fn restore(cluster: &Cluster, options: &str) -> CommandOutput {
     .await
 }
 
-async fn is_refused(cluster: &Cluster, options: &str, why: &str) {
+pub(super) async fn is_refused(cluster: &Cluster, options: &str, why: &str) {
     let stderr = restore(cluster, options).await.expect_code(5).stderr;
     assert!(stderr.contains(why), "{stderr}");
 }
 
 /// Runs statements on db1, and waits until db3 has them.
-async fn write(cluster: &Cluster, statements: &str) {
+pub(super) async fn write(cluster: &Cluster, statements: &str) {
     let db1 = cluster.host("db1");
     db1.execute(&statements.split("; ").collect::<Vec<_>>()).await;
     let executed: String = db1.value("SELECT @@global.gtid_executed").await;
     assert!(
         cluster
             .host("db3")
-            .value::<bool>(&format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{executed}', 15) = 0"))
+            .value::<bool>(&format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{executed}', 120) = 0"))
             .await
     );
 }

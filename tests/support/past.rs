@@ -89,10 +89,23 @@ impl Cluster {
 ///
 /// The binary protocol transfers each value as it is stored, so this shares nothing with `verify` or `mysqldump`.
 pub async fn rows(host: &Host, schema: &str) -> BTreeSet<String> {
+    rows_in(host, schema, &TABLES).await
+}
+
+/// Like [`rows`], for all tables of `schema`.
+pub async fn all_rows(host: &Host, schema: &str) -> BTreeSet<String> {
+    let list = format!(
+        "SELECT TABLE_NAME FROM information_schema.TABLES WHERE TABLE_SCHEMA = '{schema}' AND TABLE_TYPE = 'BASE TABLE'"
+    );
+    let tables: Vec<String> = host.query(&list).await;
+    rows_in(host, schema, &Vec::from_iter(tables.iter().map(String::as_str))).await
+}
+
+async fn rows_in(host: &Host, schema: &str, tables: &[&str]) -> BTreeSet<String> {
     let mut conn = host.connect(false).await.expect("the server answers");
 
     let mut rows = BTreeSet::new();
-    for table in TABLES {
+    for table in tables {
         let found: Vec<Row> = conn
             .exec(format!("SELECT * FROM {schema}.{table}"), ())
             .await
@@ -115,7 +128,7 @@ pub async fn rows(host: &Host, schema: &str) -> BTreeSet<String> {
 fn exact(value: &Value) -> String {
     match value {
         Value::Bytes(bytes) => bytes.escape_ascii().to_string(),
-        Value::Date(..) => value.as_sql(true),
+        Value::Date(..) | Value::Time(..) => value.as_sql(true),
         other => format!("{other:?}"),
     }
 }

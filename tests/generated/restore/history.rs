@@ -4,7 +4,8 @@ use fixtures::rng::Rng;
 use support::test_bed::{LIMIT, at_rest};
 use support::{Cluster, Host, Kind};
 
-use crate::hosts::{catch_up, shell};
+use super::backup::Backup;
+use crate::hosts::catch_up;
 
 /// Draws a backup and other events, such as `ddl,backup2,clone3,crash`. A digit names a host.
 pub(super) fn draw(rng: &mut Rng) -> String {
@@ -35,13 +36,13 @@ pub(super) async fn replica<'a>(cluster: &'a Cluster, number: &str) -> &'a Host 
 }
 
 /// Applies the event with this index, and waits until the cluster is at rest. A backup goes to `../backup`.
-pub(super) async fn apply(cluster: &Cluster, index: usize, event: &str, backup: &str) {
+pub(super) async fn apply(cluster: &Cluster, index: usize, event: &str, backup: Backup<'_>) {
     let (kind, number) = event.split_at(event.trim_end_matches(char::is_numeric).len());
     let named = || cluster.host(&format!("db{number}"));
     let primary = cluster.writable_host().await;
 
     match kind {
-        "backup" => back_up(named(), backup),
+        "backup" => backup.take(named(), &primary).await,
         "ddl" => define_objects(&primary, index).await,
         "purge" => {
             named().execute(&["FLUSH BINARY LOGS"]).await;
@@ -82,23 +83,12 @@ pub(super) async fn apply(cluster: &Cluster, index: usize, event: &str, backup: 
     catch_up(&primary, cluster).await;
 }
 
-fn back_up(host: &Host, kind: &str) {
-    let dump = "mysqldump --all-databases --routines --events --single-transaction --set-gtid-purged=ON";
-    let script = match kind {
-        "dump" => format!("{dump} --source-data=2 > ../backup"),
-        "gzip" => format!("{dump} --source-data=1 | gzip > ../backup"),
-        "files" => "mysql -e \"CLONE LOCAL DATA DIRECTORY '$PWD/copy'\"; mv copy ../backup".to_owned(),
-        _ => panic!("unknown kind of backup {kind}"),
-    };
-    shell(host, &script);
-}
-
 /// Creates one of everything, with statements that fail if they are replayed twice.
 pub(super) async fn define_objects(primary: &Host, index: usize) {
     let statements = format!(
         "CREATE TABLE gen.t{index} (id INT PRIMARY KEY, value JSON); CREATE VIEW gen.v{index} AS SELECT * FROM gen.t{index}; \
          CREATE TRIGGER gen.g{index} BEFORE INSERT ON gen.t{index} FOR EACH ROW SET NEW.id = NEW.id + 1; \
-         CREATE PROCEDURE gen.p{index}() DO 1; CREATE EVENT gen.e{index} ON SCHEDULE EVERY 1 HOUR DO DO 1; \
+         CREATE PROCEDURE gen.p{index}() DO\n1; CREATE EVENT gen.e{index} ON SCHEDULE EVERY 1 HOUR DO DO 1; \
          CREATE USER gen{index}; GRANT SELECT ON gen.* TO gen{index}; FLUSH BINARY LOGS; \
          SET binlog_transaction_compression=ON; INSERT INTO gen.t{index} VALUES (1, JSON_ARRAY(REPEAT('x', 999)))"
     );
