@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use jiff::civil::DateTime;
+
 use super::ddl::KINDS;
 use super::fidelity::Fidelity;
 use super::words::leading_identifier;
@@ -40,6 +42,7 @@ const SIGNS: [(&str, Fidelity); 5] = [
 #[error("{}", self.message())]
 pub(super) enum ContentsError {
     NotADump,
+    Empty,
     Truncated,
     NoGtids,
     SomeRows,
@@ -53,6 +56,9 @@ impl ContentsError {
         match self {
             Self::NotADump => Message::new("the backup does not begin as mysqldump's output does")
                 .with_hint("unless it is gzip or zstd, decompress or decrypt it into 'restore --from -'"),
+            Self::Empty => {
+                Message::new("the backup is empty").with_hint("check the file, or the command before the pipe")
+            }
             Self::Truncated => Message::new("the backup is incomplete: it lacks the last lines of a dump")
                 .with_hint("copy it again, or use another one"),
             Self::NoGtids => Message::new("the backup does not say which transactions it has")
@@ -104,6 +110,8 @@ pub(super) struct Contents {
     /// The tables with a `FLOAT` column, each `schema.table`.
     pub float_tables: BTreeSet<String>,
     pub server_version: Option<Version>,
+    /// When mysqldump ended, in the time zone of its host.
+    pub ended: Option<DateTime>,
 }
 
 /// Reads a dump by the beginnings of its lines. mysqldump escapes the line breaks in rows.
@@ -119,6 +127,7 @@ pub(super) struct Scanner {
     table: Option<String>,
     /// The statement that sets `gtid_purged`, as far as it has been read. It has a line for each UUID.
     gtid_statement: String,
+    is_in_gtids: bool,
     tool_version: Option<Version>,
     has_log_position: bool,
     has_data: bool,
@@ -131,12 +140,12 @@ pub(super) struct Scanner {
 impl Scanner {
     /// Takes the next piece of the dump. Fails if it shows that the dump is unusable.
     pub(super) fn read(&mut self, piece: &Piece<'_>) -> Result<(), ContentsError> {
-        let continues_gtids = !self.gtid_statement.is_empty() && !self.gtid_statement.contains(';');
         let begins_gtids = piece.starts_line
             && GTID_STATEMENTS
                 .iter()
                 .any(|start| piece.bytes.starts_with(start.as_bytes()));
-        if continues_gtids || begins_gtids {
+        if self.is_in_gtids || begins_gtids {
+            self.is_in_gtids = !piece.bytes.contains(&b';');
             self.gtid_statement += String::from_utf8_lossy(piece.bytes).trim_end();
             if self.gtid_statement.len() > MAX_GTID_BYTES {
                 return Err(ContentsError::NoGtids);
@@ -163,7 +172,7 @@ impl Scanner {
             if line.contains("` float") && self.schema != "mysql" {
                 self.contents.float_tables.insert(format!("{}.{table}", self.schema));
             }
-            self.table.take_if(|_| line.starts_with(')'));
+            self.table.take_if(|_| line.ends_with(';'));
         } else {
             self.read_metadata(line);
         }
@@ -228,7 +237,7 @@ impl Scanner {
         }
 
         let name = leading_identifier(rest.trim_start_matches("IF NOT EXISTS ").trim_start_matches('"'));
-        if kind == "TABLE" && line.ends_with('(') {
+        if line.starts_with("CREATE TABLE ") && line.ends_with('(') {
             self.table = Some(name.clone());
         }
         self.contents.objects.insert(Object {
@@ -240,12 +249,17 @@ impl Scanner {
 
     /// Checks that no required part of the dump was missing, and returns what it contains.
     pub(super) fn finish(mut self) -> Result<Contents, ContentsError> {
+        if self.last_line.is_empty() {
+            return Err(ContentsError::Empty);
+        }
+
         // A dump that was taken with --skip-comments has the second ending.
         let endings = ["-- Dump completed", "/*!40111 SET SQL_NOTES=@OLD_SQL_NOTES */;"];
         if !starts_with_any(&self.last_line, &endings) {
             return Err(ContentsError::Truncated);
         }
         self.contents.extent = self.extent()?;
+        self.contents.ended = DateTime::strptime("-- Dump completed on %Y-%m-%d %k:%M:%S", &self.last_line).ok();
 
         // The GTID set is the statement's last quoted string.
         let quoted = self.gtid_statement.rsplit('\'').nth(1).ok_or(ContentsError::NoGtids)?;
@@ -306,6 +320,8 @@ CREATE TABLE `orders` (
 );
 INSERT INTO `orders` VALUES (1);
 CREATE DEFINER=`root`@`localhost` PROCEDURE `pay`()
+CREATE TABLE made (
+  n INT);
 /*!50001 DROP VIEW IF EXISTS `order`*/;
 /*!50001 JSON RELATIONAL DUALITY VIEW `order` AS select 1 */;
 -- Dump completed
@@ -326,8 +342,19 @@ CREATE DEFINER=`root`@`localhost` PROCEDURE `pay`()
     fn a_dump_shows_its_objects_and_options() {
         let contents = scan(DUMP).unwrap();
         let objects: Vec<String> = contents.objects.iter().map(ToString::to_string).collect();
-        assert_eq!(objects, ["procedure app.pay", "table app.orders", "view app.order"]);
+        assert_eq!(
+            objects,
+            [
+                "procedure app.pay",
+                "table app.made",
+                "table app.orders",
+                "view app.order"
+            ]
+        );
         assert_eq!(contents.extent, Extent::Server);
+
+        let dated = scan(&DUMP.replace("completed", "completed on 2027-01-10  1:52:56")).unwrap();
+        assert_eq!(dated.ended, Some(jiff::civil::datetime(2027, 1, 10, 1, 52, 56, 0)));
         assert_eq!(contents.fidelity, [Fidelity::Characters].into());
         assert_eq!(contents.float_tables, ["app.orders".to_owned()].into());
     }

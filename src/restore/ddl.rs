@@ -65,8 +65,15 @@ pub(super) fn account_words(text: &str) -> Vec<String> {
         return Vec::new();
     }
 
-    let words = std::iter::from_fn(|| tokens.identifier());
-    words.map(|word| word.to_lowercase()).collect()
+    // An account often has the name of its schema, which a grant names after `ON`.
+    let mut words = Vec::new();
+    loop {
+        if tokens.keyword(&["ON"]).is_some() {
+            tokens.skip_to(&["TO", "FROM"]);
+        }
+        let Some(word) = tokens.identifier() else { return words };
+        words.push(word.to_lowercase());
+    }
 }
 
 /// Returns the effects of a statement, in order. A rename drops one object and creates another.
@@ -111,6 +118,14 @@ fn parse(text: &str, schema: &str, has_changed_something: bool) -> Option<Vec<Ef
             Some(vec![Effect::Changes(tokens.object("TABLE")?)])
         }
         ("CREATE", _) if is_certain => Some(vec![Effect::Creates(tokens.object(kind)?)]),
+        ("CREATE", "TABLE") => {
+            // Only InnoDB's DDL shows in the log whether it has done something.
+            let table = tokens.object(kind)?;
+            tokens.skip_to(&["ENGINE"])?;
+            tokens.keyword(&["="]);
+            let is_innodb = tokens.identifier()?.eq_ignore_ascii_case("InnoDB");
+            (!is_innodb).then(|| vec![Effect::Creates(table)])
+        }
         ("DROP", _) => {
             let objects = parse_list(&mut tokens, kind)?;
             let all_existed = is_certain && (!is_conditional || objects.len() == 1);
@@ -307,8 +322,8 @@ mod tests {
             ("truncate audit", "~table app.audit"),
             ("DELETE QUICK FROM other.audit WHERE id = 1", "~table other.audit"),
             ("DROP TABLE IF EXISTS a, b", "?table app.a, ?table app.b"),
-            ("DROP DATABASE shop", "-schema shop.shop"),
-            ("ALTER DATABASE CHARSET latin1", "~schema app.app"),
+            ("DROP DATABASE shop", "-schema shop"),
+            ("ALTER DATABASE CHARSET latin1", "~schema app"),
             (
                 "ALTER TABLE a EXCHANGE PARTITION p WITH TABLE b",
                 "~table app.a, ~table app.b",
@@ -334,5 +349,18 @@ mod tests {
             assert_eq!(describe(text, true), expected, "{text}");
         }
         assert_eq!(describe("CREATE TABLE IF NOT EXISTS audit (id INT)", false), "");
+        assert_eq!(
+            describe("CREATE TABLE IF NOT EXISTS m (id INT) ENGINE=MEMORY", false),
+            "+table app.m"
+        );
+    }
+
+    #[test]
+    fn a_grant_names_accounts_outside_its_scope() {
+        assert_eq!(
+            account_words("GRANT SELECT ON shop.* TO 'Ann'@'%'"),
+            ["select", "ann", "@'%'"]
+        );
+        assert!(account_words("DROP TABLE ann").is_empty());
     }
 }

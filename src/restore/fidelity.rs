@@ -19,6 +19,8 @@ pub(super) enum Fidelity {
     Events,
     /// Nothing suggests that its rows are of another moment than its GTIDs.
     Position,
+    /// It had ended before the target. A snapshot does not cover definitions.
+    BeforeTarget,
 }
 
 impl Fidelity {
@@ -39,6 +41,8 @@ pub(super) enum Flaw {
     LostCharacters,
     LocalTimestamps,
     NoSnapshot,
+    LostLabels,
+    LaterDefinitions,
     NoRoutines,
     NoEvents,
     UnloggedWrites,
@@ -53,6 +57,8 @@ impl Flaw {
             Self::NoSnapshot => {
                 "the rows do not match the GTIDs in a dump without --single-transaction, or from mysqldump before 8.0.32"
             }
+            Self::LostLabels => "mysqldump turns an emoji in the labels of an ENUM or SET into '?'",
+            Self::LaterDefinitions => "a dump that was running at the target can have later definitions",
             Self::NoRoutines => "a dump without --routines has no procedures and functions",
             Self::NoEvents => "a dump without --events has no events",
             Self::UnloggedWrites => "the logs lack writes that were made with sql_log_bin=0",

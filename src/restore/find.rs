@@ -76,7 +76,7 @@ struct Match {
     time: String,
     /// Such as `UPDATE` or `DROP`.
     kinds: BTreeSet<&'static str>,
-    /// The tables that it touched, as far as the log says.
+    /// The tables and other objects that it touched, as far as the log says.
     tables: BTreeSet<String>,
     /// The rows that it changed in them. `None` if the log does not say, as for DDL.
     rows: Option<u64>,
@@ -88,10 +88,11 @@ struct Match {
 }
 
 impl Match {
-    /// Returns a sort key that is greater for a likelier mistake. DDL ranks highest, then the most rows. Ties go to
-    /// anything but an `INSERT`, and then to the latest.
+    /// Returns a sort key that is greater for a likelier mistake. A change of unknown size ranks highest, then
+    /// the most rows, and `CREATE` lowest. Ties go to anything but an `INSERT`, and then to the latest.
     fn rank(&self) -> impl Ord + use<> {
-        let rows = self.rows.unwrap_or(u64::MAX);
+        let only_creates = self.kinds.iter().all(|kind| *kind == "CREATE");
+        let rows = self.rows.unwrap_or(if only_creates { 0 } else { u64::MAX });
         let does_more_than_insert = self.kinds.iter().any(|kind| *kind != "INSERT");
         (rows, does_more_than_insert, self.number)
     }
@@ -246,7 +247,7 @@ impl Search<'_> {
     }
 }
 
-/// Returns the tables in `scope` that a statement creates, changes or drops.
+/// Returns the objects in `scope` that a statement creates, changes or drops.
 fn tables_in(statement: &Statement, scope: &Scope) -> BTreeSet<String> {
     let mut tables = BTreeSet::new();
     for effect in ddl::effects(statement) {
@@ -255,7 +256,7 @@ fn tables_in(statement: &Statement, scope: &Scope) -> BTreeSet<String> {
             schema: object.schema.clone(),
             table: object.name.clone(),
         };
-        if object.kind == "TABLE" && scope.contains(&name) {
+        if ddl::KINDS.contains(&object.kind.as_str()) && scope.contains(&name) {
             tables.insert(name.table);
         }
     }
@@ -276,9 +277,18 @@ fn effect(statement: &Statement, scope: &Scope) -> Option<&'static str> {
 
     let object = words.next().unwrap_or_default().to_uppercase();
     let drops_schema = kind == "DROP" && (object == "DATABASE" || object == "SCHEMA");
-    let is_in_schema = *schema == scope.schema || mentions(text, &scope.schema);
-    let names_table = scope.table.as_ref().is_none_or(|table| mentions(text, table));
-    (is_in_schema && (drops_schema || names_table)).then_some(kind)
+    let is_in_scope = match &scope.table {
+        Some(table) => {
+            let is_in_schema = *schema == scope.schema || mentions(text, &scope.schema);
+            is_in_schema && (drops_schema || mentions(text, table))
+        }
+        None => {
+            let effects = ddl::effects(statement);
+            let mut objects = effects.iter().map(ddl::Effect::object);
+            objects.any(|object| object.schema == scope.schema && object.kind != "USER" && object.kind != "ROLE")
+        }
+    };
+    is_in_scope.then_some(kind)
 }
 
 impl Report {
@@ -342,7 +352,7 @@ impl Report {
 
         if transactions.is_empty() {
             let summary = Message::new(summary)
-                .with_hint("check the name, or give an earlier --since")
+                .with_hint("check the name, which is SCHEMA.TABLE or SCHEMA, or give an earlier --since")
                 .with_hint("for a cascading delete or update, look for the parent table");
             return format!("{summary}\n");
         }
@@ -363,7 +373,7 @@ impl Report {
 
         text += &format!("\n{summary}\n");
         if *total > transactions.len() {
-            let note = Message::new("only the largest are listed")
+            let note = Message::new("only the largest changes are listed")
                 .with_hint("to see others, narrow the span or raise --limit");
             text += &format!("{note}\n");
         }

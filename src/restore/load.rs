@@ -2,6 +2,9 @@
 
 use std::path::Path;
 
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+
 use super::contents::Extent;
 use super::dump::{Dump, STDIN, Share};
 use super::error::RestoreError;
@@ -59,6 +62,8 @@ pub(super) async fn run(
         return rejoin::by_replay(restorer, &restore).await;
     }
 
+    // `status` must not show the progress beside the result.
+    restorer.reporter.succeed();
     restorer.record(&restore, RestorePhase::Ready).await?;
     Ok(format!("{name} is {}\n", findings::stopped_restore(name, &restore)))
 }
@@ -177,6 +182,11 @@ fn send(restorer: &Restorer<'_>, dump: &Dump, original: &Original) -> Result<(),
     };
     let mut is_in_mysql_schema = false;
     let sent = dump.read(progress, |piece: &Piece<'_>| -> Result<(), RestoreError> {
+        // `--flush-privileges` would put the dump's passwords into effect, and a failure would then lock us out.
+        if piece.starts_line && piece.bytes.starts_with(b"/*! FLUSH PRIVILEGES */;") {
+            return Ok(loader.write(b"\n")?);
+        }
+
         let changes_schema = piece.starts_line && piece.bytes.starts_with(b"USE `");
         if changes_schema {
             // It gets no line of its own, so that an error names the line of the dump.
@@ -273,6 +283,9 @@ async fn new_record(
         let fidelity = dump.contents.fidelity.iter();
         restore.dump = Some(dump.checksum);
         restore.fidelity = fidelity.map(|fidelity| fidelity.name().to_owned()).collect();
+        if has_ended_before_target(dump, plan) {
+            restore.fidelity.insert(Fidelity::BeforeTarget.name().to_owned());
+        }
         restore.omitted.clone_from(&plan.omitted);
         restore.schemas.clone_from(&plan.filters.schemas);
     } else if let Some(earlier) = restorer.recorded_restore()
@@ -286,6 +299,24 @@ async fn new_record(
         restore.schemas = earlier.schemas;
     }
     Ok(restore)
+}
+
+/// Returns whether the dump says that it was complete at the target. Its host is taken to have our time zone, unless it
+/// would then have ended before it began.
+fn has_ended_before_target(dump: &Dump, plan: &Plan) -> bool {
+    let Some(later) = &plan.scan.first_later else {
+        return true;
+    };
+    let ended = dump
+        .contents
+        .ended
+        .and_then(|ended| TimeZone::system().to_timestamp(ended).ok());
+    let Some(ended) = ended.map(Timestamp::as_second) else {
+        return false;
+    };
+
+    let is_plausible = plan.scan.backup_time.is_none_or(|began| began.as_second() <= ended);
+    is_plausible && ended < later.committed.as_second()
 }
 
 /// Returns the command line with which the operator can repeat this restore.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::error::RestoreError;
 use super::replay;
-use super::restorer::{MAINTENANCE_REASON, MAINTENANCE_TIMEOUT, Restorer};
+use super::restorer::{MAINTENANCE_TIMEOUT, Restorer};
 use super::sources::Source;
 use super::way_back;
 use crate::mysql::actions::clone;
@@ -14,6 +14,7 @@ use crate::mysql::restore::server::Filters;
 use crate::operations::{maintenance, rejoin};
 use crate::store;
 use crate::verify::{self, report::ACCOUNTS};
+use mysql_ha_core::admin::maintenance::RESTORE_REASON;
 use mysql_ha_core::admin::restore::check_replica;
 use mysql_ha_core::findings;
 use mysql_ha_core::model::message::Message;
@@ -80,7 +81,7 @@ async fn without_restore(restorer: &mut Restorer<'_>) -> Result<String, RestoreE
     let cluster = restorer.cluster();
     let is_out_for_restore = cluster
         .maintenance_of(name)
-        .is_some_and(|entry| entry.reason == MAINTENANCE_REASON);
+        .is_some_and(|entry| entry.reason == RESTORE_REASON);
     if !is_out_for_restore {
         restorer.check_no_other_restore()?;
         return Ok(format!("no restore is under way on {name}\n"));

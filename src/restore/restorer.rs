@@ -31,8 +31,6 @@ use mysql_ha_core::model::snapshot::ClusterSnapshot;
 pub(super) const AGENT_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a member gets to leave the service, or to return.
 pub(super) const MAINTENANCE_TIMEOUT: Duration = Duration::from_secs(300);
-/// The reason of the maintenance that a restore begins with.
-pub(super) const MAINTENANCE_REASON: &str = "restore";
 /// How often a change of the records is tried. The agents write them too.
 const ATTEMPTS: usize = 5;
 
@@ -171,7 +169,7 @@ impl<'a> Restorer<'a> {
             name: None,
             timeout: MAINTENANCE_TIMEOUT,
             length: None,
-            reason: Some(MAINTENANCE_REASON),
+            reason: Some(rules::RESTORE_REASON),
             allow_newer: false,
             allow_no_failover: self.options.allow_no_failover,
             allow_degraded: self.options.allow_degraded,

@@ -22,15 +22,13 @@ fn the_load_takes_what_the_server_would_now_reject_and_keeps_its_plugins() {
 
         // Each zero takes two bytes in the dump, so the row exceeds the default `max_allowed_packet`.
         let wide: String = (0..260).map(|index| format!(", c{index} VARCHAR(50)")).collect();
-        let statements = format!(
-            "CREATE TABLE app.large (id INT PRIMARY KEY, tag INT, data LONGBLOB, KEY (tag)); \
+        let statements = "CREATE TABLE app.large (id INT PRIMARY KEY, tag INT, data LONGBLOB, KEY (tag)); \
              INSERT INTO app.large VALUES (1, 1, REPEAT(x'00', 40000000)); \
              SET autocommit=ON /*!80400 , restrict_fk_on_non_standard_key=OFF */; \
              CREATE TABLE app.child (tag INT PRIMARY KEY, FOREIGN KEY (tag) REFERENCES app.large (tag)); \
              /*!90400 CREATE JSON RELATIONAL DUALITY VIEW app.tags AS \
-                SELECT JSON_DUALITY_OBJECT('_id': tag) FROM app.child */"
-        );
-        write(cluster, &statements).await;
+                SELECT JSON_DUALITY_OBJECT('_id': tag) FROM app.child */";
+        write(cluster, statements).await;
         for host in &cluster.hosts {
             host.execute(&["SET GLOBAL innodb_strict_mode=OFF"]).await;
         }
@@ -139,7 +137,7 @@ fn a_dump_of_one_schema_serves_only_to_copy_rows_back() {
             saved.contains("`drift` (`id`) VALUES (7)") && !saved.contains("my_shop"),
             "{saved}"
         );
-        command(cluster, db1, "verify my_shop").await.expect_code(0);
+        command(cluster, db1, "verify --schema my_shop").await.expect_code(0);
         assert_eq!(bed.end().await.1.first_error(), None);
     });
 }
@@ -262,11 +260,13 @@ fn a_load_outlives_its_terminal_and_a_failed_one_is_reported_and_undone() {
 #[ignore = "needs root"]
 fn a_search_does_not_hold_a_compressed_transaction() {
     run("undo_compressed", async |sandbox| {
-        let bed = TestBed::start(&sandbox, options()).await;
+        let mut compressing = options();
+        compressing.mysqld.push("--binlog-transaction-compression=ON".into());
+        let bed = TestBed::start(&sandbox, compressing).await;
         let cluster = &bed.cluster;
 
         let statements = "CREATE TABLE app.blobs (id INT PRIMARY KEY, data BLOB); \
-             SET binlog_transaction_compression=ON, cte_max_recursion_depth=30000; \
+             SET cte_max_recursion_depth=30000; \
              INSERT INTO app.blobs WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 30000) \
              SELECT i, REPEAT('x', 5000) FROM n; INSERT INTO app.blobs VALUES (0, '')";
         write(cluster, statements).await;
@@ -289,5 +289,49 @@ fn a_search_does_not_hold_a_compressed_transaction() {
             [(Some("INSERT"), None), (Some("INSERT"), Some(1))]
         );
         bed.end().await;
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn later_statements_explain_only_what_they_have_changed() {
+    run("undo_explained", async |sandbox| {
+        let bed = TestBed::start(&sandbox, options()).await;
+        let cluster = &bed.cluster;
+        let db1 = cluster.host("db1");
+
+        write(
+            cluster,
+            "CREATE SCHEMA gone; CREATE SCHEMA shop; USE shop; CREATE VIEW price AS SELECT 100 AS a; \
+             CREATE VIEW edited AS SELECT 77777 AS a; CREATE TABLE mood (kind ENUM('👍', 'ok')); \
+             CREATE TABLE parent (id INT PRIMARY KEY); INSERT INTO parent VALUES (1); \
+             CREATE TABLE child (id INT PRIMARY KEY, n INT, FOREIGN KEY (id) REFERENCES parent (id) ON DELETE CASCADE); \
+             INSERT INTO child VALUES (1, 77777); CREATE PROCEDURE pay() DO 1; CREATE ROLE staff; \
+             CREATE USER shop, clerk; GRANT staff TO clerk; GRANT EXECUTE ON PROCEDURE pay TO clerk",
+        )
+        .await;
+
+        // The dump has the view `price` as the later statement defines it.
+        let dump = "mysqldump --routines --events --single-transaction --databases mysql mysql_ha app shop";
+        let edits = "/shop`;/,$ { s/77777/77778/; s/select 100 /select 0 /; }";
+        shell(db1, &format!("touch login; {dump} | sed '{edits}' > edited"));
+        db1.execute(&["SET sql_log_bin:=0", "GRANT SELECT ON app.* TO shop"])
+            .await;
+        write(
+            cluster,
+            "USE shop; CREATE OR REPLACE VIEW price AS SELECT 0 AS a; DROP SCHEMA gone; ALTER TABLE parent COMMENT 'x'; \
+             DROP ROLE staff; DROP PROCEDURE pay; CREATE USER other; GRANT SELECT ON shop.* TO other; \
+             CREATE TABLE IF NOT EXISTS cache (id INT) ENGINE=MEMORY; DROP TABLE cache",
+        )
+        .await;
+        restore(cluster, "--from @edited --backup-only").await.expect_code(0);
+
+        let stderr = restore(cluster, "--discard-later-writes").await.expect_code(5).stderr;
+        let findings = "target: account 'shop'@'%' has another password or other privileges; schema gone is missing; \
+             table shop.child has other values; table shop.mood may have other labels; \
+             view shop.edited has another definition; view shop.price is as a discarded statement has defined it. Likely";
+        assert!(stderr.contains(findings), "{stderr}");
+        restore(cluster, "--rejoin").await.expect_code(0);
+        assert_eq!(bed.end().await.1.first_error(), None);
     });
 }

@@ -303,7 +303,14 @@ pub fn after_bad_backup(name: &str) -> Vec<String> {
 fn describe_restore(name: &str, restore: &Restore, caveat: &str) -> Message {
     const DISCARD: &str = "mysql-ha-agent restore --discard-later-writes";
 
-    let repeat = |command: &str| format!("{caveat}run '{command}' on {name}");
+    let repeat = |command: &str| {
+        let input = if command.contains(" --from - ") || command.ends_with(" --from -") {
+            ", with the dump piped into it"
+        } else {
+            ""
+        };
+        format!("{caveat}run '{command}' on {name}{input}")
+    };
     let Restore {
         phase, command, target, ..
     } = restore;

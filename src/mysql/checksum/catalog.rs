@@ -95,6 +95,22 @@ pub(crate) fn objects(schema: &str) -> Query {
     Query::new(statements, KEY_COLUMNS)
 }
 
+/// Returns the query for the parts of views and triggers that no statement about another object can change.
+pub(crate) fn bodies(schema: &str) -> Query {
+    let schema = literal(schema);
+    let statements = vec![
+        format!(
+            "SELECT 'view', TABLE_NAME, '', VIEW_DEFINITION, CHECK_OPTION, DEFINER, SECURITY_TYPE \
+             FROM information_schema.VIEWS WHERE TABLE_SCHEMA = {schema}"
+        ),
+        format!(
+            "SELECT 'trigger', TRIGGER_NAME, '', EVENT_MANIPULATION, ACTION_TIMING, ACTION_STATEMENT, SQL_MODE, DEFINER \
+             FROM information_schema.TRIGGERS WHERE TRIGGER_SCHEMA = {schema}"
+        ),
+    ];
+    Query::new(statements, KEY_COLUMNS)
+}
+
 /// Returns the statements that read the definitions of tables. In them, `@` stands for `information_schema`, and `?`
 /// for the schema's name.
 fn table_templates() -> Vec<String> {
@@ -182,16 +198,10 @@ pub(crate) fn accounts(ignored: &BTreeSet<String>, known: &BTreeSet<String>) -> 
         AccountSelect::all_of("db"),
         AccountSelect::all_of("tables_priv"),
         AccountSelect::all_of("columns_priv"),
-        AccountSelect::all_of("procs_priv"),
         AccountSelect::all_of("proxies_priv"),
-        AccountSelect::all_of("default_roles"),
         AccountSelect {
             condition: &is_known,
             ..AccountSelect::all_of("global_grants")
-        },
-        AccountSelect {
-            prefix: "TO_",
-            ..AccountSelect::all_of("role_edges")
         },
         AccountSelect {
             part: PASSWORD,
@@ -200,8 +210,30 @@ pub(crate) fn accounts(ignored: &BTreeSet<String>, known: &BTreeSet<String>) -> 
         },
     ];
 
-    let statements = selects.iter().map(|select| select.to_sql(ignored)).collect();
+    let all = selects.into_iter().chain(dependent_selects());
+    let statements = all.map(|select| select.to_sql(ignored)).collect();
     Query::new(statements, KEY_COLUMNS)
+}
+
+/// Reads the part of [`accounts`] that changes with a routine or a role, without a statement that names the account.
+pub(crate) fn dependent_grants(ignored: &BTreeSet<String>) -> Query {
+    let statements = dependent_selects()
+        .iter()
+        .map(|select| select.to_sql(ignored))
+        .collect();
+    Query::new(statements, KEY_COLUMNS)
+}
+
+fn dependent_selects() -> [AccountSelect<'static>; 3] {
+    let roles = AccountSelect {
+        prefix: "TO_",
+        ..AccountSelect::all_of("role_edges")
+    };
+    [
+        AccountSelect::all_of("procs_priv"),
+        AccountSelect::all_of("default_roles"),
+        roles,
+    ]
 }
 
 /// A `SELECT` from one of the grant tables.

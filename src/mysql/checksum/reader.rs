@@ -148,6 +148,14 @@ impl Reader {
         Ok(self.connection.gtids(RESPONSE_TIMEOUT).await?.executed)
     }
 
+    /// Returns whether the binary log has the changes that a foreign key passes on, as it can since 9.6.
+    pub(crate) async fn logs_cascades(&mut self) -> Result<bool, MysqlError> {
+        let rows = self
+            .rows("SHOW GLOBAL VARIABLES LIKE 'innodb_native_foreign_keys'")
+            .await?;
+        Ok(rows.iter().any(|row| row.text_or_empty("Value") == "OFF"))
+    }
+
     /// Lists the foreign keys.
     pub(crate) async fn foreign_keys(&mut self) -> Result<Vec<ForeignKey>, MysqlError> {
         let sql = "SELECT CONSTRAINT_SCHEMA, TABLE_NAME, UNIQUE_CONSTRAINT_SCHEMA, REFERENCED_TABLE_NAME, \

@@ -178,6 +178,8 @@ pub(crate) struct Field {
     pub name: String,
     pub data_type: String,
     pub has_text: bool,
+    /// It is an `ENUM` or a `SET` with a label that MySQL shows with `?`, as it does for an emoji.
+    pub has_unclear_label: bool,
     encoding: Encoding,
 }
 
@@ -188,6 +190,7 @@ impl Field {
         Self {
             name: row.text_or_empty("COLUMN_NAME"),
             has_text: row.text("CHARACTER_SET_NAME").is_some() || data_type == "json",
+            has_unclear_label: row.is_on("has_unclear_label"),
             encoding: if is_virtual {
                 Encoding::Omitted
             } else {
@@ -214,7 +217,8 @@ impl Layout {
     pub(crate) async fn read(reader: &mut Reader, name: &TableName, token: &str) -> Result<Option<Self>, MysqlError> {
         // MySQL marks a unique index without NULLs as `PRI` too, if there is no primary key.
         let sql = format!(
-            "SELECT COLUMN_NAME, DATA_TYPE, CHARACTER_SET_NAME, EXTRA, COLUMN_KEY = 'PRI' AS is_key \
+            "SELECT COLUMN_NAME, DATA_TYPE, CHARACTER_SET_NAME, EXTRA, COLUMN_KEY = 'PRI' AS is_key, \
+             INSTR(COLUMN_TYPE, '?') AND CHARACTER_SET_NAME = 'utf8mb4' AS has_unclear_label \
              FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = {} AND TABLE_NAME = {} ORDER BY ORDINAL_POSITION",
             literal(&name.schema),
             literal(&name.table)

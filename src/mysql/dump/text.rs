@@ -45,10 +45,11 @@ pub(crate) struct Piece<'a> {
 /// Where a [`Text`] is, and what it knows about the line ends.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Place {
-    BeforeDump,
-    InDump,
+    /// Before the dump's first line.
+    Preamble,
+    Lf,
     /// The dump's first line ends with CRLF, so something has converted them all.
-    InConvertedDump,
+    Crlf,
 }
 
 /// The text of a dump. Its lines keep their numbers.
@@ -66,7 +67,7 @@ impl<'a> Text<'a> {
             input: BufReader::with_capacity(PIECE_BYTES, decompressed(input)?),
             piece: Vec::new(),
             line_bytes: 0,
-            place: Place::BeforeDump,
+            place: Place::Preamble,
         })
     }
 
@@ -86,10 +87,10 @@ impl<'a> Text<'a> {
             self.line_bytes = 0;
         }
 
-        if self.place == Place::BeforeDump {
+        if self.place == Place::Preamble {
             self.read_preamble()?;
         }
-        if self.place == Place::InConvertedDump && self.piece.ends_with(b"\r\n") {
+        if self.place == Place::Crlf && self.piece.ends_with(b"\r\n") {
             self.piece.remove(self.piece.len() - 2);
         }
 
@@ -124,9 +125,9 @@ impl<'a> Text<'a> {
         if is_warning || self.piece.trim_ascii().is_empty() {
             self.piece = b"\n".to_vec();
         } else if self.piece.ends_with(b"\r\n") {
-            self.place = Place::InConvertedDump;
+            self.place = Place::Crlf;
         } else {
-            self.place = Place::InDump;
+            self.place = Place::Lf;
         }
         Ok(())
     }

@@ -79,7 +79,7 @@ pub(crate) async fn list(
         let mut listing = Listing::default();
         let mut own_events = 0;
         let read = |row: Row| {
-            if row.number("Pos").is_some_and(|position| position < end) {
+            if row.number("End_log_pos").is_some_and(|position| position <= end) {
                 own_events += 1;
                 listing.read(&row);
             }
@@ -89,7 +89,8 @@ pub(crate) async fn list(
         conn.map_rows(sql.as_bytes(), TIMEOUT, read).await?;
 
         if own_events < limit {
-            return Ok((!listing.has_statements).then_some(listing));
+            let is_complete = !listing.has_statements && !listing.changes.is_empty();
+            return Ok(is_complete.then_some(listing));
         }
         limit *= 8;
     }

@@ -20,6 +20,9 @@ pub(crate) struct Object {
 
 impl fmt::Display for Object {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.kind == "SCHEMA" {
+            return write!(f, "schema {}", self.name);
+        }
         write!(f, "{} {}.{}", self.kind.to_lowercase(), self.schema, self.name)
     }
 }

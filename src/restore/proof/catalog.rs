@@ -39,13 +39,29 @@ struct Definition {
     digest: u64,
     /// A trigger's table. For other objects, their own name.
     table: String,
+    /// See [`catalog::bodies`].
+    body: Option<u64>,
+}
+
+/// The digests of an account.
+#[derive(Default, PartialEq, Eq)]
+struct Account {
+    whole: u64,
+    /// See [`catalog::dependent_grants`]. A digest is a sum, so this is a term of `whole`.
+    dependent: u64,
+}
+
+impl Account {
+    fn own_part(&self) -> u64 {
+        self.whole.wrapping_sub(self.dependent)
+    }
 }
 
 /// The definitions on one server.
 pub(super) struct Catalog {
     objects: BTreeMap<Entry, Definition>,
-    /// A digest of each account, by `'user'@'host'`.
-    accounts: BTreeMap<String, u64>,
+    /// By `'user'@'host'`.
+    accounts: BTreeMap<String, Account>,
     heartbeat_schema: String,
 }
 
@@ -70,6 +86,13 @@ impl Catalog {
             for (key, digest) in reader.digests(&catalog::objects(&schema.name)).await? {
                 found.add(&schema.name, Object::of(&key), digest);
             }
+            for (key, digest) in reader.digests(&catalog::bodies(&schema.name)).await? {
+                let Object { kind, name, .. } = Object::of(&key);
+                let schema = schema.name.clone();
+                if let Some(definition) = found.objects.get_mut(&Entry { kind, schema, name }) {
+                    definition.body = Some(digest);
+                }
+            }
             found.add(&schema.name.clone(), schema, digest);
         }
 
@@ -77,8 +100,11 @@ impl Catalog {
         ignored.extend(SYSTEM_USERS.map(str::to_owned));
         let privileges = reader.known_privileges().await?;
         for (key, digest) in reader.digests(&catalog::accounts(&ignored, &privileges)).await? {
-            let sum = found.accounts.entry(Object::of(&key).name).or_default();
-            *sum = sum.wrapping_add(digest);
+            let account = found.accounts.entry(Object::of(&key).name).or_default();
+            account.whole = account.whole.wrapping_add(digest);
+        }
+        for (key, digest) in reader.digests(&catalog::dependent_grants(&ignored)).await? {
+            found.accounts.entry(Object::of(&key).name).or_default().dependent = digest;
         }
         Ok(found)
     }
@@ -89,7 +115,11 @@ impl Catalog {
 
     fn add(&mut self, schema: &str, Object { kind, name, subject }: Object, digest: u64) {
         let schema = schema.to_owned();
-        let definition = Definition { digest, table: subject };
+        let definition = Definition {
+            digest,
+            table: subject,
+            body: None,
+        };
         self.objects.insert(Entry { kind, schema, name }, definition);
     }
 
@@ -106,8 +136,13 @@ impl Catalog {
     pub(super) fn compare(&self, present: &Self, later: &Later, restore: &Restore, verdict: &mut Verdict) {
         for (entry, definition) in &self.objects {
             match present.objects.get(entry) {
-                Some(now) if now == definition => {}
-                Some(_) if may_be_redefined(entry, definition, later) => {}
+                Some(now) if now == definition => {
+                    if may_be_dumped_late(entry, later, restore) {
+                        let what = format!("{} is as a discarded statement has defined it", entry.describe());
+                        verdict.add(what, [Flaw::LaterDefinitions]);
+                    }
+                }
+                Some(now) if may_be_redefined(entry, definition, now, later) => {}
                 Some(_) => verdict.add(format!("{} has another definition", entry.describe()), []),
                 None if may_be_dropped(entry, definition, later) => {}
                 None => verdict.add(format!("{} was not on the primary", entry.describe()), []),
@@ -138,7 +173,7 @@ impl Catalog {
 
             // A dump cannot bring back an event whose time has passed, or a function that belongs to no schema.
             let is_excused = needed_option(&object.kind).is_some_and(|(fidelity, _)| fidelity.holds_for(restore));
-            let is_object = KINDS.contains(&object.kind.as_str());
+            let is_object = object.kind == "SCHEMA" || KINDS.contains(&object.kind.as_str());
             if is_object && fate.existed && !restored.contains(name) && !is_excused {
                 report_missing(&object.to_string(), &object.kind, restore, verdict);
             }
@@ -159,6 +194,11 @@ impl Catalog {
         for account in accounts {
             let what = match (self.accounts.get(account), present.accounts.get(account)) {
                 (restored, now) if restored == now => continue,
+                (Some(restored), Some(now))
+                    if restored.own_part() == now.own_part() && later.has_changed_dependent_grants() =>
+                {
+                    continue;
+                }
                 (None, _) => "is missing",
                 (_, None) => "was not on the primary",
                 _ => "has another password or other privileges",
@@ -193,16 +233,23 @@ fn may_be_dropped(entry: &Entry, definition: &Definition, later: &Later) -> bool
         || (entry.kind == "trigger" && later.has_dropped(&table))
 }
 
-fn may_be_redefined(entry: &Entry, definition: &Definition, later: &Later) -> bool {
-    if later.has_redefined(&entry.name()) || may_be_dropped(entry, definition, later) {
+fn may_be_redefined(entry: &Entry, restored: &Definition, now: &Definition, later: &Later) -> bool {
+    if later.has_redefined(&entry.name()) || may_be_dropped(entry, restored, later) {
         return true;
     }
 
     // A trigger's place in the order depends on the other triggers, and a view's columns on its tables.
-    let depends_on = match entry.kind.as_str() {
-        "trigger" => "TRIGGER",
-        "view" => "TABLE",
-        _ => return false,
-    };
-    later.fates.keys().any(|Name(object)| object.kind == depends_on)
+    let has_same_body = restored.body.is_some() && restored.body == now.body;
+    has_same_body && later.has_changed_any(&["TRIGGER", "TABLE"])
+}
+
+/// Returns whether an object that equals the primary's may do so because the dump has read it after the target.
+fn may_be_dumped_late(entry: &Entry, later: &Later, restore: &Restore) -> bool {
+    if Fidelity::BeforeTarget.holds_for(restore) {
+        return false;
+    }
+
+    // Many statements about a table leave its definition as it is.
+    let name = entry.name();
+    later.has_created(&name) || (entry.kind != "table" && later.has_redefined(&name))
 }

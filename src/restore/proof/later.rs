@@ -64,6 +64,7 @@ pub(super) struct Later {
     row_changes: BTreeSet<(TableName, Change)>,
     /// The tables with changes of which the log does not have the whole rows.
     opaque_tables: BTreeSet<TableName>,
+    cascaded_tables: BTreeSet<TableName>,
     /// The tables whose foreign keys name a table that a statement has changed.
     children_of_changed: BTreeSet<Name>,
 }
@@ -195,28 +196,41 @@ impl Later {
         }
     }
 
-    /// Adds what the foreign keys have passed on. Before 9.6, the log does not have those changes.
-    pub(super) fn follow(&mut self, keys: &[ForeignKey]) {
+    /// Notes the tables whose foreign keys name a table that a statement has changed.
+    pub(super) fn follow_definitions(&mut self, keys: &[ForeignKey]) {
         for key in keys {
             if self.fates.contains_key(&Name::of_table(&key.parent)) {
                 self.children_of_changed.insert(Name::of_table(&key.child));
             }
         }
-
-        let mut waiting: Vec<&ForeignKey> = keys.iter().collect();
-        while let Some(position) = waiting.iter().position(|key| self.has_cascaded(key)) {
-            self.opaque_tables.insert(waiting.swap_remove(position).child.clone());
-        }
     }
 
-    fn has_cascaded(&self, key: &ForeignKey) -> bool {
-        let has = |change| self.hides_rows_of(&key.parent) || self.row_changes.contains(&(key.parent.clone(), change));
-        (key.follows_updates && has(Change::Update)) || (key.follows_deletes && has(Change::Delete))
+    /// Notes the tables to which foreign keys may have passed on changes, for a log that does not have those.
+    pub(super) fn follow_cascades(&mut self, keys: &[ForeignKey]) {
+        let mut by_parent = BTreeMap::<&TableName, Vec<&ForeignKey>>::new();
+        for key in keys {
+            by_parent.entry(&key.parent).or_default().push(key);
+        }
+
+        let mut waiting = Vec::from_iter(self.row_changes.iter().cloned());
+        while let Some((parent, change)) = waiting.pop() {
+            for key in by_parent.get(&parent).into_iter().flatten() {
+                let is_passed_on = match change {
+                    Change::Insert => false,
+                    Change::Update => key.follows_updates,
+                    Change::Delete => key.follows_deletes,
+                };
+                if is_passed_on && self.cascaded_tables.insert(key.child.clone()) {
+                    waiting.extend([Change::Update, Change::Delete].map(|change| (key.child.clone(), change)));
+                }
+            }
+        }
     }
 
     /// Returns whether a later transaction has changed a table in a way that cannot be undone from the log.
     pub(super) fn hides_rows_of(&self, table: &TableName) -> bool {
         self.opaque_tables.contains(table)
+            || self.cascaded_tables.contains(table)
             || self.fates.contains_key(&Name::of_table(table))
             || self.has_dropped(&Name::of_schema(&table.schema))
     }
@@ -236,7 +250,24 @@ impl Later {
 
     /// Returns whether a later transaction may have changed an account of `user`.
     pub(super) fn has_changed_account(&self, user: &str) -> bool {
-        let writes_grant_tables = self.row_changes.iter().any(|(table, _)| table.schema == "mysql");
-        writes_grant_tables || self.account_words.contains(&user.to_lowercase())
+        let is_grant_table = |name: &TableName| {
+            let table = name.table.as_str();
+            let has_grants = table.ends_with("_priv") || table.contains("role");
+            name.schema == "mysql" && (has_grants || ["user", "db", "global_grants"].contains(&table))
+        };
+        self.account_words.contains(&user.to_lowercase())
+            || self.row_changes.iter().any(|(name, _)| is_grant_table(name))
+    }
+
+    /// Returns whether a later statement has created, changed or dropped an object of one of these kinds.
+    pub(super) fn has_changed_any(&self, kinds: &[&str]) -> bool {
+        self.fates
+            .keys()
+            .any(|Name(object)| kinds.contains(&object.kind.as_str()))
+    }
+
+    /// Returns whether a later statement may have changed the roles of an account, or its privileges on routines.
+    pub(super) fn has_changed_dependent_grants(&self) -> bool {
+        !self.account_words.is_empty() || self.has_changed_any(&["PROCEDURE", "FUNCTION", "SCHEMA"])
     }
 }

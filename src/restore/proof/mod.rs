@@ -116,12 +116,21 @@ impl Prover<'_, '_> {
         let sources = Sources::read(config, &self.restorer.cluster()).await?;
         let source = sources.most_complete(self.kept);
         let mut later = Later::read(source, self.kept, &mut ledgers, self.restorer.reporter).await?;
-        later.follow(&self.restored.foreign_keys().await?);
+        let keys = self.restored.foreign_keys().await?;
+        later.follow_definitions(&keys);
+        if !self.primary.logs_cascades().await? {
+            later.follow_cascades(&keys);
+        }
 
         restored.compare(&present, &later, self.restore, &mut verdict);
 
         let mut unseen = Vec::new();
         for (name, table) in &tables {
+            // The primary shows such a label in the same way, and rows have only its number.
+            if self.restore.dump.is_some() && table.layout.fields.iter().any(|field| field.has_unclear_label) {
+                verdict.add(format!("table {name} may have other labels"), [Flaw::LostLabels]);
+            }
+
             match ledgers.get(name) {
                 Some(ledger) if ledger.is_balanced() => verdict.equal_tables += 1,
                 _ if later.hides_rows_of(name) => unseen.push((name, table)),
@@ -178,11 +187,9 @@ impl Prover<'_, '_> {
                 Ok(_) => {}
                 Err(error) if error.is_connection_broken() => return Err(error.into()),
                 Err(error) => {
-                    let why = error.message();
-                    verdict.add(
-                        format!("table {name} could not be read on the primary ({})", why.text()),
-                        [],
-                    );
+                    let problem = format!("table {name} cannot be read there ({})", error.message().text());
+                    verdict.obstacle =
+                        Some(Message::new(problem).with_hint("repeat the command when nothing blocks it"));
                 }
             }
             tables.insert(name.clone(), restored);

@@ -15,8 +15,8 @@ pub(in crate::restore) struct Verdict {
     /// What differs or may differ without an explanation.
     findings: BTreeSet<String>,
     causes: BTreeSet<Flaw>,
-    /// Why the comparison was impossible.
-    obstacle: Option<Message>,
+    /// Why the comparison, or a part of it, was impossible.
+    pub(super) obstacle: Option<Message>,
 }
 
 impl Verdict {
@@ -34,12 +34,12 @@ impl Verdict {
 
     /// Returns why the data of the member `name` must not become the cluster's, or `None` if it may.
     pub(in crate::restore) fn objection(&self, name: &str) -> Option<Message> {
-        if let Some(why) = &self.obstacle {
-            return Some(
-                why.clone()
-                    .context(format!("{name} cannot be compared with the primary")),
-            );
-        }
+        let obstacle = self.obstacle.clone();
+        let obstacle = obstacle.map(|why| why.context(format!("{name} cannot be compared with the primary")));
+        Message::merge(self.describe_findings(name).into_iter().chain(obstacle))
+    }
+
+    fn describe_findings(&self, name: &str) -> Option<Message> {
         if self.findings.is_empty() {
             return None;
         }

@@ -9,7 +9,8 @@ use support::Host;
 use crate::hosts::shell;
 
 /// The variations that lose nothing, each with its options.
-const HARMLESS: [(&str, &str); 6] = [
+const HARMLESS: [(&str, &str); 7] = [
+    ("flush", "--flush-privileges"),
     ("hex", "--hex-blob"),
     ("rowwise", "--skip-extended-insert --complete-insert"),
     ("replace", "--replace --order-by-primary"),

@@ -3,8 +3,11 @@
 use fixtures::rng::Rng;
 use support::Host;
 
-/// Each kind of column has a name in a case, and one or more types with three values.
-const KINDS: [(&str, &[(&str, [&str; 3])]); 8] = [
+/// A column's type, and three values.
+type Type = (&'static str, [&'static str; 3]);
+
+/// Each kind of column has a name in a case, and one or more types.
+const KINDS: [(&str, &[Type]); 8] = [
     (
         "integers",
         &[
@@ -120,7 +123,7 @@ impl Columns<'_> {
             .any(|name| name == kind || (name == "exact" && kind != "float"))
     }
 
-    fn types(self) -> impl Iterator<Item = &'static (&'static str, [&'static str; 3])> {
+    fn types(self) -> impl Iterator<Item = &'static Type> {
         let kinds: Vec<_> = KINDS.iter().filter(|(name, _)| self.has(name)).collect();
         kinds.into_iter().flat_map(|(_, types)| *types)
     }

@@ -23,10 +23,18 @@ use crate::records::topology;
 use crate::recovery::preconditions::count_other_acknowledgers;
 use crate::verification;
 
+/// The reason of the maintenance that a restore begins with.
+pub const RESTORE_REASON: &str = "restore";
+
 /// Describes a member's maintenance, with a hint.
 pub(crate) fn describe(snapshot: &ClusterSnapshot, name: &str, entry: &Maintenance) -> Message {
     if entry.restore.is_some() {
         return findings::restore(snapshot, name);
+    }
+
+    if entry.reason == RESTORE_REASON {
+        let hint = format!("unless it is still running, run 'mysql-ha-agent restore --rejoin' on {name}");
+        return Message::new(format!("leaving the service for a restore ({})", entry.by)).with_hint(hint);
     }
 
     let since = &entry.at.0;
