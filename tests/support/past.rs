@@ -36,7 +36,7 @@ impl Past {
 pub const TABLES: [&str; 3] = ["customers", "orders", "audit"];
 
 const SCHEMA: [&str; 8] = [
-    "CREATE SCHEMA legacy",
+    "CREATE SCHEMA legacy CHARACTER SET utf8mb4",
     "CREATE TABLE legacy.customers (id INT PRIMARY KEY, score FLOAT, name VARCHAR(40), weight DOUBLE, profile JSON, \
      photo BLOB, tier ENUM('free', 'paid'), seen TIMESTAMP(6) NULL, doubled INT AS (id * 2) STORED)",
     "CREATE TABLE legacy.orders (id INT, score FLOAT, item VARCHAR(20) CHARSET latin1, price DECIMAL(10, 2), \
