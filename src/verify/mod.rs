@@ -255,10 +255,9 @@ fn set_aside_accepted(report: &mut Report, topology: &Topology, options: &Option
     };
     report.accepted = report.differences.extract_if(.., is_accepted).collect();
 
-    let accepted_gaps: Vec<Gap> = report
-        .not_compared
-        .extract_if(.., |gap| names.contains(&unquoted(&gap.subject.path)))
-        .collect();
+    // A gap without a path stands for everything that an aborted run has left out.
+    let is_named = |gap: &mut Gap| !gap.subject.path.is_empty() && names.contains(&unquoted(&gap.subject.path));
+    let accepted_gaps: Vec<Gap> = report.not_compared.extract_if(.., is_named).collect();
     for Gap { member, subject, .. } in &accepted_gaps {
         report.exclude(format!(
             "{} on {member}, which could not be compared, by --accept",
