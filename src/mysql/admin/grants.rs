@@ -17,7 +17,11 @@ struct Grant {
 
 /// A session's effective privileges.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Grants(Vec<Grant>);
+pub struct Grants {
+    granted: Vec<Grant>,
+    /// The partial revokes, which exempt a schema from a global privilege.
+    revoked: Vec<Grant>,
+}
 
 /// Reads the privileges of the session's account and its active roles.
 pub async fn of_session(conn: &mut LazyConnection, limit: Duration) -> Result<Grants, MysqlError> {
@@ -51,19 +55,25 @@ pub(crate) fn roles_in(row: &Row) -> Option<String> {
 }
 
 impl Grants {
-    /// Parses the output of `SHOW GRANTS`. Ignores role grants and partial revokes.
+    /// Parses the output of `SHOW GRANTS`. Ignores role grants.
     pub fn of(statements: impl IntoIterator<Item = String>) -> Self {
-        Self(
-            statements
-                .into_iter()
-                .filter_map(|statement| Grant::parse(&statement))
-                .collect(),
-        )
+        let mut granted = Vec::new();
+        let mut revoked = Vec::new();
+        for statement in statements {
+            granted.extend(Grant::parse(&statement, "GRANT ", " TO "));
+            revoked.extend(Grant::parse(&statement, "REVOKE ", " FROM "));
+        }
+        Self { granted, revoked }
+    }
+
+    /// Whether `privilege` is granted on `*.*`, and no schema is exempt.
+    pub(crate) fn has_everywhere(&self, privilege: &str) -> bool {
+        self.has(privilege) && !self.revoked.iter().any(|revoke| revoke.includes(privilege))
     }
 
     /// Whether `privilege` is granted on `*.*`.
     pub fn has(&self, privilege: &str) -> bool {
-        self.0
+        self.granted
             .iter()
             .any(|grant| grant.level == "*.*" && grant.includes(privilege))
     }
@@ -73,7 +83,7 @@ impl Grants {
         if self.has(privilege) {
             return true;
         }
-        self.0
+        self.granted
             .iter()
             .any(|grant| grant.covers_schema(schema) && grant.includes(privilege))
     }
@@ -91,14 +101,14 @@ impl Grants {
 
     fn on_table(&self, schema: &str, table: &str) -> impl Iterator<Item = &Grant> {
         let level = format!("{}.{}", identifier(schema), identifier(table));
-        self.0.iter().filter(move |grant| grant.level == level)
+        self.granted.iter().filter(move |grant| grant.level == level)
     }
 }
 
 impl Grant {
-    /// Parses `GRANT privileges ON level TO account`. Returns `None` for any other statement.
-    fn parse(statement: &str) -> Option<Self> {
-        let grant = statement.strip_prefix("GRANT ")?;
+    /// Parses `verb privileges ON level preposition account`. Returns `None` for any other statement.
+    fn parse(statement: &str, verb: &str, preposition: &str) -> Option<Self> {
+        let grant = statement.strip_prefix(verb)?;
 
         // A role grant starts with the quoted name, which may contain ` ON `.
         if grant.starts_with('`') {
@@ -106,7 +116,7 @@ impl Grant {
         }
 
         let (privileges, rest) = grant.split_once(" ON ")?;
-        let (level, _account) = rest.split_once(" TO ")?;
+        let (level, _account) = rest.split_once(preposition)?;
         Some(Self {
             privileges: privileges.to_owned(),
             level: level.to_owned(),

@@ -103,7 +103,7 @@ impl Reader {
     ) -> Result<Result<Self, Vec<&'static str>>, MysqlError> {
         let grants = grants::of_session(&mut LazyConnection::new(target.clone()), STATEMENT_TIMEOUT).await?;
         let mut missing = privileges.to_vec();
-        missing.retain(|privilege| !grants.has(privilege));
+        missing.retain(|privilege| !grants.has_everywhere(privilege));
         if !missing.is_empty() {
             return Ok(Err(missing));
         }
