@@ -154,7 +154,7 @@ pub(super) fn pause_checked<'a>(candidate: Candidate<'a>, election: &mut Electio
     };
 
     let overridden = PauseChecked { overrides_lease: true };
-    if election.proven {
+    if election.proven || election.waived_by.as_ref() == Some(&request.operation) {
         return Ok(overridden);
     }
 
@@ -168,11 +168,14 @@ pub(super) fn pause_checked<'a>(candidate: Candidate<'a>, election: &mut Electio
     };
 
     let asked = *election.proving.get_or_insert(ctx.now);
-    election.proven = match ctx.attempts(MysqlKind::FenceRemote).since(asked).result() {
-        Some(Ok(fenced_at)) => fenced_at >= asked + ENABLE_WRITES_WITHIN,
-        Some(Err(_)) => request.force,
-        None => false,
-    };
+    match ctx.attempts(MysqlKind::FenceRemote).since(asked).result() {
+        Some(Ok(fenced_at)) => election.proven = fenced_at >= asked + ENABLE_WRITES_WITHIN,
+        Some(Err(_)) if request.force => {
+            election.waived_by = Some(request.operation.clone());
+            return Ok(overridden);
+        }
+        Some(Err(_)) | None => {}
+    }
     if !election.proven {
         return Err(Phase::FencingPausedPrimary(Some(PendingFence { member, asked })));
     }

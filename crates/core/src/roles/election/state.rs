@@ -44,6 +44,8 @@ pub(crate) struct Election {
     pub(super) proving: Option<Moment>,
     /// Whether that proof succeeded.
     pub(super) proven: bool,
+    /// The id of the request that has waived that proof. A later request needs it again.
+    pub(super) waived_by: Option<String>,
     /// The last time that we gave the other candidates a turn.
     pub(super) requeued: Option<Requeue>,
     /// The better voters that we yielded to, each with the sequence of the lock we withdrew.
@@ -66,6 +68,7 @@ impl Election {
             fetching: None,
             proving: None,
             proven: false,
+            waived_by: None,
             requeued: None,
             yielded_to: BTreeMap::new(),
             remote_fence: None,
