@@ -22,6 +22,7 @@ use super::effects::flow_control::{apply_delay, remove_delay};
 use super::effects::hooks;
 use super::effects::persistence::{persist_high_water_mark, restore_server, watch_fence_marker};
 use super::effects::rejoin::watch_rejoins;
+use super::effects::saved_data::watch_saved_data;
 use super::effects::unit::watch_unit;
 use super::observers::addresses::Addresses;
 use super::observers::disk_space::watch_disk_space;
@@ -295,6 +296,7 @@ fn start_recorders(ctx: &TaskContext) {
 fn start_monitors(ctx: &TaskContext, rotated_config: watch::Receiver<Config>, watermarks: watch::Sender<GtidSet>) {
     tokio::spawn(watch_connections(ctx.clone()));
     tokio::spawn(watch_disk_space(ctx.shared.server.clone()));
+    tokio::spawn(watch_saved_data(ctx.clone()));
     tokio::spawn(watch_lifecycle(ctx.clone()));
     tokio::spawn(watch_remote(ctx.clone(), rotated_config.clone()));
     tokio::spawn(watch_certificate(ctx.clone(), rotated_config.clone()));

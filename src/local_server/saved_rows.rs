@@ -17,14 +17,11 @@ use crate::os::mysqld::datadir;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::rejoin::ClonePlan;
 
-/// Begins the name of each file with saved rows.
-const PREFIX: &str = "saved-rows-";
+/// The directory in `state_dir`.
+const DIRECTORY: &str = "rows";
 
 /// The most that is saved. It is held in memory. With more, the clone is refused, and an operator takes a dump.
 const MAX_BYTES: u64 = 128_000_000;
-
-/// How many files are reported.
-const MAX_LISTED: usize = 5;
 
 /// Compares the rows that `plan` calls unproven with the primary's, and writes those that differ to `state_dir`.
 /// `local` is the agent's account on the local server. Returns the file, if there were any.
@@ -95,22 +92,11 @@ fn write(state_dir: &Path, statements: &str) -> io::Result<PathBuf> {
     file.sync_all()?;
 
     let time = clock::wall().0.replace(['-', ':'], "");
-    let path = state_dir.join(format!("{PREFIX}{time}.sql"));
+    let directory = state_dir.join(DIRECTORY);
+    let path = directory.join(format!("{time}.sql"));
+    private::create_dir(&directory)?;
     fs::rename(&temporary, &path)?;
+    File::open(directory)?.sync_all()?;
     File::open(state_dir)?.sync_all()?;
     Ok(path)
-}
-
-/// Returns the paths of the first few files with saved rows.
-pub(crate) fn list(state_dir: &Path) -> Vec<String> {
-    let mut paths = Vec::new();
-    for entry in fs::read_dir(state_dir).into_iter().flatten().flatten() {
-        if entry.file_name().to_string_lossy().starts_with(PREFIX) {
-            paths.push(entry.path().display().to_string());
-        }
-    }
-
-    paths.sort();
-    paths.truncate(MAX_LISTED);
-    paths
 }

@@ -309,10 +309,10 @@ pub(crate) async fn wait_for_rejoin(
     result
 }
 
-/// Describes a completed rejoin, and the rows that were saved before a clone.
+/// Describes a completed rejoin, and the data that is saved on its host.
 fn describe_success(snapshot: &ClusterSnapshot, name: &str, record: &RejoinRecord) -> String {
     let mut text = format!("{name}: {}\n", record.detail);
-    if let Some(warning) = status::saved_rows(&snapshot.agents[name].record) {
+    if let Some(warning) = status::saved_data(&snapshot.agents[name].record) {
         text.push_str(&format!("warning: {warning}\n"));
     }
     text

@@ -9,11 +9,6 @@ use crate::os::mysqld::datadir::{copy_budget, excerpt};
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::recovery::rewind::Cut;
 
-/// How many of the newest copies are kept.
-const MAX_ARCHIVES: usize = 20;
-/// Size limit of all earlier copies together when a new one is made. Unit: bytes.
-const MAX_EARLIER_BYTES: u64 = 512 << 20;
-
 /// Why the transactions were not saved.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", self.message())]
@@ -46,7 +41,6 @@ pub(super) fn save_rewound(
 ) -> Result<PathBuf, SaveError> {
     let dir = state_dir.join("rewound");
     private::create_dir(&dir)?;
-    remove_oldest(&dir)?;
 
     let rewound_bytes = cut.whole - cut.at;
     let size = cut.head + rewound_bytes;
@@ -66,27 +60,6 @@ pub(super) fn save_rewound(
     Ok(path)
 }
 
-/// Makes room for one more copy, by removing the oldest ones beyond [`MAX_ARCHIVES`] or [`MAX_EARLIER_BYTES`].
-fn remove_oldest(dir: &Path) -> io::Result<()> {
-    let mut archives = Vec::new();
-    for entry in fs::read_dir(dir)? {
-        archives.push(entry?.path());
-    }
-
-    // File names start with a timestamp, so they sort by age.
-    archives.sort();
-    let newest_first = archives.iter().rev();
-
-    let mut total_bytes = 0;
-    for (count, archive) in (1..).zip(newest_first) {
-        total_bytes += fs::symlink_metadata(archive)?.len();
-        if count >= MAX_ARCHIVES || total_bytes > MAX_EARLIER_BYTES {
-            fs::remove_file(archive)?;
-        }
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -94,7 +67,7 @@ mod tests {
     use mysql_ha_core::model::gtid::GtidSet;
 
     #[test]
-    fn copy_contains_header_and_cut_events_and_old_copies_are_pruned() {
+    fn copy_contains_header_and_cut_events_and_old_copies_stay() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("binlog.000001");
         let bytes: Vec<u8> = (0..100).map(|byte| byte | 1).collect();
@@ -107,28 +80,17 @@ mod tests {
             gtids: GtidSet::new(),
             count: 1,
         };
-        for number in 0..MAX_ARCHIVES + 3 {
+        for number in 0..30 {
             let path = save_rewound(dir.path(), &format!("{number:03}.binlog"), &file, &cut, &|| false).unwrap();
             let mut expected = [&bytes[..30], &bytes[60..90]].concat();
             expected[FLAGS] &= !1;
             assert_eq!(fs::read(path).unwrap(), expected);
         }
-        let mut remaining: Vec<_> = fs::read_dir(dir.path().join("rewound"))
-            .unwrap()
-            .map(|entry| entry.unwrap().file_name())
-            .collect();
-        remaining.sort();
-        assert_eq!(
-            (remaining.len(), remaining[0].to_str()),
-            (MAX_ARCHIVES, Some("003.binlog"))
-        );
+        assert_eq!(fs::read_dir(dir.path().join("rewound")).unwrap().count(), 30);
         assert!(save_rewound(dir.path(), "late", &file, &cut, &|| true).is_err());
         assert!(!dir.path().join("rewound/late").exists());
 
-        let large = dir.path().join("rewound/large");
-        File::create(&large).unwrap().set_len(MAX_EARLIER_BYTES + 1).unwrap();
         let error = save_rewound(dir.path(), "next", &file, &Cut { whole: 1 << 60, ..cut }, &|| false).unwrap_err();
         assert!(matches!(error, SaveError::TooLarge { .. }), "{error}");
-        assert!(!large.exists());
     }
 }

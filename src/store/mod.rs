@@ -9,6 +9,7 @@
 //! | `file` | [`StateFile`]: blocking reads, atomic writes and removals |
 //! | `persisted` | [`Persisted`]: a background writer, for tasks that must not wait for a disk |
 //! | `lock` | [`StateDir`]: one process per directory |
+//! | `saved` | the directories with saved data |
 //! | `exit_record` | [`ExitRecord`]: when mysqld went down |
 //!
 //! The lease, guard and stop files are overwritten in place instead, so that they work on a full disk and keep their
@@ -23,6 +24,7 @@ mod formats;
 mod import;
 mod lock;
 mod persisted;
+mod saved;
 
 pub use agent_files::AgentFiles;
 pub use error::StoreError;
@@ -34,3 +36,4 @@ pub use lock::{
     StateDir, check_lock_file, cluster_mismatch, is_restore_running, lock_holder, lock_restore, restore_directory,
 };
 pub use persisted::Persisted;
+pub(crate) use saved::saved_data;

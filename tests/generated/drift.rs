@@ -173,7 +173,7 @@ async fn change_roles<'a>(operator: &Operator<'a>, old: &Host, rng: &mut Rng) ->
 /// Returns the rows in the files that a host's agent has saved. Each is loaded into empty tables of `primary`.
 async fn saved_rows(host: &Host, primary: &Host) -> BTreeSet<String> {
     let mut saved = BTreeSet::new();
-    for file in shell(host, "find \"$PWD/state\" -name 'saved-rows-*'").lines() {
+    for file in shell(host, "find \"$PWD/state\" -path '*/rows/*.sql'").lines() {
         let tables = TABLES.map(|table| format!("CREATE TABLE scratch.{table} LIKE legacy.{table};"));
         let reset = format!(
             "DROP SCHEMA IF EXISTS scratch; CREATE SCHEMA scratch; {}",

@@ -187,8 +187,14 @@ fn a_clone_saves_the_rows_that_only_an_uncompared_server_has() {
 
         clone(cluster, "db3", &[]).await;
         let status = cluster.subcommand("db1", &["status", "--json"]).await.json();
-        let file = status["members"][2]["agent"]["saved_rows"][0].as_str().expect("a path");
-        assert!(status["warnings"].to_string().contains(file), "{status}");
+        let directory = status["members"][2]["agent"]["saved_data"][0].as_str().expect("a path");
+        assert!(status["warnings"].to_string().contains(directory), "{status}");
+        let file = &std::fs::read_dir(directory)
+            .unwrap()
+            .next()
+            .expect("a file")
+            .unwrap()
+            .path();
         assert_ne!(&before - &past::rows(db1, "legacy").await, BTreeSet::new());
 
         db1.execute(&[&std::fs::read_to_string(file).expect("the file is text")])

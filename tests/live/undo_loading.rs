@@ -132,7 +132,7 @@ fn a_dump_of_one_schema_serves_only_to_copy_rows_back() {
         restore(cluster, "--rejoin").await.expect_code(0);
 
         // The replica's own rows were saved, and those of the dump were not.
-        let saved = shell(db3, "cat state/saved-rows-*.sql");
+        let saved = shell(db3, "cat state/rows/*.sql");
         assert!(
             saved.contains("`drift` (`id`) VALUES (7)") && !saved.contains("my_shop"),
             "{saved}"

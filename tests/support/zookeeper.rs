@@ -413,7 +413,7 @@ pub fn record(name: &str, instance: &str) -> AgentRecord {
         standby_grace_end: None,
         lifecycle: None,
         comparison: None,
-        saved_rows: Vec::new(),
+        saved_data: Vec::new(),
         login_denied: false,
         rotation: None,
         fingerprints: Default::default(),

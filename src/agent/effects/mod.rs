@@ -11,4 +11,5 @@ pub mod hooks;
 pub mod persistence;
 pub(crate) mod rejoin;
 mod relay_log;
+pub(crate) mod saved_data;
 pub(crate) mod unit;

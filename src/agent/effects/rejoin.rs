@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
+use super::saved_data;
 use crate::agent::context::TaskContext;
 use crate::agent::shared::now;
 use crate::local_server::saved_rows;
@@ -77,7 +78,6 @@ pub(crate) async fn watch_rejoins(
 
         poll_restore(&ctx).await;
         poll_restore_run(&ctx).await;
-        poll_saved_rows(&ctx).await;
         poll_request(&ctx).await;
         if ctx.shared.server.inspect(|server| server.clone_record.is_some()) {
             poll_clone(&ctx, &mut conn).await;
@@ -121,18 +121,6 @@ async fn poll_restore_run(ctx: &TaskContext) {
 
     if ctx.shared.server.inspect(|server| server.restore_run != run) {
         ctx.shared.server.update(|server| server.restore_run = run);
-    }
-}
-
-/// Tracks the files with saved rows, which are reported until an operator deletes them.
-async fn poll_saved_rows(ctx: &TaskContext) {
-    let state_dir = ctx.config.state_dir.clone();
-    let Ok(files) = with_timeout(DISK_TIMEOUT, move || Ok(saved_rows::list(&state_dir))).await else {
-        return;
-    };
-
-    if ctx.shared.server.inspect(|server| server.saved_rows != files) {
-        ctx.shared.server.update(|server| server.saved_rows = files);
     }
 }
 
@@ -318,7 +306,7 @@ pub(crate) async fn prepare_clone(
         let show = |table| progress.show(format!("before its clone, {table}"));
         tokio::select! {
             saved = saved_rows::save(&ctx.config, &ctx.target, plan, show) => match saved {
-                Ok(_) => {}
+                Ok(_) => saved_data::refresh(ctx).await,
                 Err(why) if plan.allow_data_loss => {
                     warn!(event = "rejoin", operation, "--allow-data-loss accepts that no rows are saved: {why}");
                 }

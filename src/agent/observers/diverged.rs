@@ -106,7 +106,15 @@ async fn examine_in_background(ctx: &TaskContext, request: ExamineRequest) {
     });
     let Ok(examined) = examined.await else { return };
 
+    let previous = ctx.shared.server.inspect(|server| server.examined.clone());
     let has_changed = store_result(&ctx.shared.server, &examined);
+    if let Some(copy) = previous
+        .as_ref()
+        .and_then(|previous| superseded_copy(previous, &examined))
+    {
+        let _ = spawn_blocking(move || std::fs::remove_dir_all(copy)).await;
+    }
+
     if has_changed {
         let extra = &examined.extra;
         let text = examined.text();
@@ -121,6 +129,13 @@ async fn examine_in_background(ctx: &TaskContext, request: ExamineRequest) {
 fn store_result(server: &ServerCell, examined: &Examined) -> bool {
     let previous = server.update(|server| server.examined.replace(examined.clone()));
     previous.as_ref() != Some(examined)
+}
+
+/// Returns the copy of `previous` if that of `next` has all of it. A growing errant set would otherwise fill the disk.
+fn superseded_copy(previous: &Examined, next: &Examined) -> Option<String> {
+    let has_grown = next.extra != previous.extra && next.extra.contains(&previous.extra);
+    let is_superseded = has_grown && next.whole && next.copy.is_some();
+    previous.copy.clone().filter(|_| is_superseded)
 }
 
 #[derive(Debug, Clone)]
@@ -340,6 +355,29 @@ mod tests {
             [(); 3].map(|()| store_result(&server, &attempt())),
             [true, false, false]
         );
+    }
+
+    #[test]
+    fn only_a_whole_copy_of_more_replaces_an_earlier_one() {
+        let copy = |numbers: &str, whole| {
+            let extra = format!("3e11fa47-71ca-11e1-9e33-c80aa9429562:{numbers}")
+                .parse()
+                .unwrap();
+            let verdict = Verdict {
+                unacknowledged: GtidSet::new(),
+                why: String::new(),
+            };
+            Examined {
+                copy: Some(numbers.to_owned()),
+                whole,
+                ..examined_without_copy(&extra, verdict, None)
+            }
+        };
+        let replaces = |numbers, whole| superseded_copy(&copy("1-2", true), &copy(numbers, whole));
+        assert_eq!(replaces("1-3", true).as_deref(), Some("1-2"));
+        for (numbers, whole) in [("1-3", false), ("1-2", true), ("2-3", true)] {
+            assert_eq!(replaces(numbers, whole), None, "{numbers}");
+        }
     }
 
     #[tokio::test]

@@ -18,15 +18,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::files::errors::if_exists;
-use super::mysqld::datadir::{copy_budget, excerpt};
+use super::mysqld::datadir::excerpt;
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::message::Message;
 
-/// How many of the newest copies are kept.
-const MAX_ARCHIVES: usize = 20;
-/// Copies are removed for their size only beyond this total, and beyond [`copy_budget`]. Unit: bytes.
-const MAX_TOTAL_BYTES: u64 = 512 << 20;
-/// Size limit for decoding a copy, and for its text. Larger copies also need [`copy_budget`]. Unit: bytes.
+/// Size limit for decoding a copy, and for its text. Larger copies also need half of the free space. Unit: bytes.
 pub(crate) const MAX_DECODE_BYTES: u64 = 64 << 20;
 /// The client tool, found on the `PATH`.
 pub(crate) const TOOL: &str = "mysqlbinlog";
@@ -139,9 +135,7 @@ pub(crate) fn save(
         fs::remove_dir_all(stale)?;
     }
 
-    let (path, about) = save_in(&parent, at, about, parts, tool)?;
-    remove_oldest(state_dir, &path)?;
-    Ok((path, about))
+    save_in(&parent, at, about, parts, tool)
 }
 
 /// Like [`save`], but writes to `parent`, and removes nothing that is there.
@@ -285,27 +279,6 @@ fn save_output(child: &mut Child, path: &Path) -> io::Result<SavedOutput> {
     }
 }
 
-/// Removes the oldest copies beyond the count and size limits, but never `newest`.
-fn remove_oldest(state_dir: &Path, newest: &Path) -> io::Result<()> {
-    let newest_first = archives(state_dir)?.into_iter().rev();
-    let max_bytes = copy_budget(state_dir).max(MAX_TOTAL_BYTES);
-
-    let mut total_bytes = 0;
-    for (newer_copies, path) in newest_first.enumerate() {
-        total_bytes += size(&path)?;
-        let exceeds_limit = newer_copies >= MAX_ARCHIVES || total_bytes > max_bytes;
-        if exceeds_limit && path != newest {
-            fs::remove_dir_all(path)?;
-        }
-    }
-    Ok(())
-}
-
-/// Returns the total size of the files in `dir`, in bytes.
-fn size(dir: &Path) -> io::Result<u64> {
-    fs::read_dir(dir)?.map(|entry| Ok(entry?.metadata()?.len())).sum()
-}
-
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::PermissionsExt;
@@ -340,23 +313,10 @@ mod tests {
     }
 
     #[test]
-    fn copies_in_another_directory_are_never_pruned() {
-        let dir = tempfile::tempdir().unwrap();
-        let kept = dir.path().join("kept");
-        for number in 0..=MAX_ARCHIVES {
-            let at = format!("{number:03}");
-            let about = about(&format!("{UUID}:1"));
-            save_in(&kept, &at, about.clone(), &[], TOOL.as_ref()).unwrap();
-            save(dir.path(), &at, about, &[], TOOL.as_ref()).unwrap();
-        }
-        assert_eq!(archives_in(&kept).unwrap().len(), MAX_ARCHIVES + 1);
-    }
-
-    #[test]
-    fn copies_are_private_reused_and_pruned() {
+    fn copies_are_private_reused_and_kept() {
         let dir = tempfile::tempdir().unwrap();
         let part = part(dir.path());
-        for number in 1..=MAX_ARCHIVES + 3 {
+        for number in 1..=23 {
             let extra = format!("{UUID}:{number}");
             save(
                 dir.path(),
@@ -367,12 +327,8 @@ mod tests {
             )
             .unwrap();
         }
-        assert_eq!(archives(dir.path()).unwrap().len(), MAX_ARCHIVES);
+        assert_eq!(archives(dir.path()).unwrap().len(), 23);
         let set = |number| format!("{UUID}:{number}").parse().unwrap();
-        assert!(
-            existing(dir.path(), UUID, &set(3)).is_none(),
-            "the oldest archive is pruned"
-        );
         let (path, found) = existing(dir.path(), UUID, &set(23)).unwrap();
         assert_eq!(
             (path.file_name().unwrap().to_str(), &found),

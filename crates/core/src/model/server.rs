@@ -95,8 +95,8 @@ pub struct Server {
     pub conflict: Option<Conflict>,
     /// The comparison of data that the agent runs, or has failed to finish.
     pub comparison: Option<ComparisonReport>,
-    /// The files in `state_dir` with rows that were saved before a clone.
-    pub saved_rows: Vec<String>,
+    /// The directories in `state_dir` that have saved data.
+    pub saved_data: Vec<String>,
     /// The results of logging in to the other members. `None` if this agent does not rehearse.
     pub rehearsals: Option<Rehearsals>,
     /// The other side of the cluster's link, if it has one.

@@ -75,7 +75,7 @@ pub fn agent_record(
         standby_grace_end: decision.and_then(|decision| decision.standby_grace_end.clone()),
         lifecycle: server.lifecycle.clone(),
         comparison: server.comparison.clone(),
-        saved_rows: server.saved_rows.clone(),
+        saved_data: server.saved_data.clone(),
         restore: server.restore_run.clone(),
     }
 }

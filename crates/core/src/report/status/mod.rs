@@ -16,7 +16,7 @@ pub use self::member::{MemberStatus, is_silenced};
 use self::problems::all_problems;
 pub(super) use self::problems::{lacks_agents, topology_problem};
 use self::warnings::all_warnings;
-pub use self::warnings::{saved_rows, unmanaged_replicas};
+pub use self::warnings::{saved_data, unmanaged_replicas};
 use crate::context::Context;
 use crate::eligibility::candidates::{self, Overrides};
 use crate::eligibility::ranking::{self, Occasion};

@@ -63,7 +63,7 @@ pub(super) fn all_warnings(
         members
             .all
             .iter()
-            .filter_map(|member| saved_rows(member.agent.as_ref()?)),
+            .filter_map(|member| saved_data(member.agent.as_ref()?)),
     );
     warnings
 }
@@ -74,19 +74,18 @@ fn unfinished_comparison(member: &MemberStatus) -> Option<Message> {
     Some(report.detail.clone().context("the automatic comparison is incomplete"))
 }
 
-/// Warns of the rows that were saved before a clone, until an operator removes their files.
-pub fn saved_rows(agent: &AgentRecord) -> Option<Message> {
-    if agent.saved_rows.is_empty() {
+/// Mentions the data that is saved on a member's host, until an operator deletes it.
+pub fn saved_data(agent: &AgentRecord) -> Option<Message> {
+    if agent.saved_data.is_empty() {
         return None;
     }
 
     let problem = format!(
-        "before its clone, {} had rows that the primary lacked; they are saved there in {}",
+        "{} has saved data that the cluster may lack, in {}",
         agent.name,
-        agent.saved_rows.join(", ")
+        agent.saved_data.join(", ")
     );
-    let hint = "they include rows that the primary had changed or deleted meanwhile; run the statements that you need \
-                on the primary, and then delete the file";
+    let hint = "review it (docs/guides/recovery.md#saved-data), and then delete it";
     Some(Message::new(problem).with_hint(hint))
 }
 

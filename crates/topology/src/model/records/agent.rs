@@ -131,9 +131,9 @@ pub struct AgentRecord {
     /// The comparison of data that this agent runs, or has failed to finish.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub comparison: Option<ComparisonReport>,
-    /// The files on this host with rows that were saved before a clone.
+    /// The directories on this host that have saved data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub saved_rows: Vec<String>,
+    pub saved_data: Vec<String>,
     /// The last `restore` command on this host, unless it has succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreRun>,
