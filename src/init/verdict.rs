@@ -15,7 +15,7 @@ use mysql_ha_core::eligibility::problems;
 use mysql_ha_core::findings;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::reason::Reason;
-use mysql_ha_core::model::records::{AgentRecord, Freshness, MemberState, Mode};
+use mysql_ha_core::model::records::{AgentRecord, Freshness, IneligibleKind, MemberState, Mode};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::verification;
 
@@ -111,7 +111,9 @@ fn has_joined(cluster: &ClusterSnapshot, name: &str, agent: &AgentRecord) -> boo
         return server.writable || topology.standby().is_some();
     }
 
-    let is_lagging = server.freshness == Freshness::Behind;
+    let mut problems = server.ineligible.iter();
+    let is_delayed = problems.any(|problem| problem.kind == IneligibleKind::SourceDelay);
+    let is_lagging = is_delayed || server.freshness == Freshness::Behind;
     let member = topology.members.get(name);
     let is_attached = member.is_some_and(|member| member.state != MemberState::Na || is_lagging);
     agent.reason == Reason::Replicating && (is_attached || verification::differs(topology, name))

@@ -109,3 +109,35 @@ fn evicted_replica_without_zookeeper_gets_no_reads() {
         gets_no_reads(cluster, "db3").await;
     });
 }
+
+#[test]
+#[ignore = "needs servers"]
+fn a_delayed_replica_gets_no_reads_and_is_no_problem() {
+    run("delayed_reads", async |sandbox| {
+        let options = ClusterOptions {
+            hosts: 4,
+            ..lossless().standalone()
+        };
+        let bed = TestBed::start(&sandbox, options).await;
+        let cluster = &bed.cluster;
+        let delay = [
+            "STOP REPLICA SQL_THREAD",
+            "CHANGE REPLICATION SOURCE TO SOURCE_DELAY=3600",
+            "START REPLICA SQL_THREAD",
+        ];
+        cluster.host("db4").execute(&delay).await;
+        cluster
+            .wait_for_topology("db4 is NA", LIMIT, |it| it["members"]["db4"]["state"] == "NA")
+            .await;
+        renewed(cluster, 5).await;
+        gets_no_reads(cluster, "db4").await;
+
+        cluster.subcommand("db1", &["status"]).await.expect_code(0);
+        cluster.subcommand("db4", &["maintenance", "on"]).await.expect_code(0);
+        cluster.subcommand("db4", &["maintenance", "off"]).await.expect_code(0);
+
+        cluster.host("db1").kill(Kind::Mysqld);
+        bed.failed_over_from("db1").await;
+        gets_no_reads(cluster, "db4").await;
+    });
+}

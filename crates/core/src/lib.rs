@@ -27,6 +27,7 @@ pub mod model;
 mod plan;
 pub mod quorum;
 pub mod readiness;
+mod reads;
 pub mod records;
 pub mod recovery;
 pub mod report;

@@ -366,7 +366,8 @@ fn check_caught_up<'a>(
         _ => return Err(agent.detail.clone().context(format!("{name} is not back yet"))),
     };
 
-    let is_caught_up = if problems::has(agent, IneligibleKind::SourceDelay) {
+    let is_delayed = problems::has(agent, IneligibleKind::SourceDelay);
+    let is_caught_up = if is_delayed {
         server.received().contains(target)
     } else {
         server.executed.contains(target)
@@ -375,7 +376,7 @@ fn check_caught_up<'a>(
         .members
         .get(name)
         .is_some_and(|member| member.state == MemberState::Read);
-    let awaits_reads = !has_reads && !verification::withholds_reads(topology, name);
+    let awaits_reads = !has_reads && !is_delayed && !verification::withholds_reads(topology, name);
     if !is_caught_up || awaits_reads {
         let lag = match server.lag_ms {
             Some(lag_ms) => format!(", lag {} s", lag_ms / 1000),

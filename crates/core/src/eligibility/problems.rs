@@ -31,6 +31,7 @@ use crate::model::message::Message;
 use crate::model::records::{AgentRecord, DurabilityMode, Ineligibility, IneligibleKind};
 use crate::model::server::DiskSpace;
 use crate::model::time::Moment;
+use crate::reads::{Progress, Staleness};
 
 /// How long a server defers to other candidates after it failed to enable writes.
 const WRITE_ENABLE_PENALTY: Duration = Duration::from_secs(60);
@@ -437,7 +438,7 @@ pub(crate) fn published(agent: &AgentRecord, kind: IneligibleKind) -> Option<&Me
 }
 
 /// Returns why a replica that is `NA` gets no reads although it is healthy and its applier runs.
-pub(crate) fn why_stale(agent: &AgentRecord) -> Option<&'static str> {
+pub(crate) fn why_stale(agent: &AgentRecord) -> Option<Staleness> {
     let server = agent.server.as_ref()?;
     let source = server.source.as_ref()?;
     let has_intact_data = server.errant.is_empty() && !server.lacks_rows;
@@ -445,6 +446,5 @@ pub(crate) fn why_stale(agent: &AgentRecord) -> Option<&'static str> {
         return None;
     }
 
-    let has_reads = false;
-    server.freshness.why_no_reads(has_reads)
+    Progress::of(server).staleness()
 }

@@ -15,10 +15,11 @@ use crate::model::facts::ServerFacts;
 use crate::model::message::Message;
 use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
-use crate::model::records::{MemberState, Role};
+use crate::model::records::Role;
 use crate::model::server::{Health, Lingering, Process, Server};
 use crate::model::time::Moment;
 use crate::model::view::View;
+use crate::reads::{self, Progress};
 use crate::verification;
 
 /// Maximum age of the last control loop cycle. The loop runs several times a second.
@@ -178,16 +179,22 @@ impl<'a> HealthCheck<'a> {
             return Err("the server is writable or in offline_mode".into());
         }
 
-        let member = self.context().member().ok_or("the server is not a cluster member")?;
+        let (Some(topology), Some(_)) = (snapshot.topology.record(), self.context().member()) else {
+            return Err("the server is not a cluster member".into());
+        };
         self.check_data()?;
 
         let channel = facts.channel.as_ref().ok_or("replication is not configured")?;
         if !channel.sql_running {
             return Err("the applier is not running".into());
         }
-        let has_reads = member.state != MemberState::Na;
-        if let Some(why) = self.last_cycle.decision.freshness.why_no_reads(has_reads) {
-            return Err(why.into());
+        let progress = Progress {
+            is_delayed: !channel.delay.is_zero(),
+            freshness: self.last_cycle.decision.freshness,
+            lag: self.lag(),
+        };
+        if let Some(why) = reads::why_none(snapshot, topology, &self.config().name, progress) {
+            return Err(why.to_string().into());
         }
 
         self.check_lag(filter)?;

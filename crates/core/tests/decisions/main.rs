@@ -30,6 +30,7 @@ mod operator;
 mod plugins;
 mod prestart;
 mod readiness;
+mod reads;
 mod rejoin;
 mod repair;
 mod restart;

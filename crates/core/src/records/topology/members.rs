@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::context::Context;
-use crate::eligibility::{non_sync, stalls};
+use crate::eligibility::{non_sync, problems, stalls};
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Member, MemberState, Topology};
 use crate::model::snapshot::{ClusterSnapshot, UnreadableAgent};
 use crate::model::time::Moment;
 use crate::model::unknown::UnknownFields;
+use crate::reads::{self, Progress, Staleness};
 use crate::verification;
 
 /// How long after a claim or an aborted switchover a replica stays readable without replicating from the primary.
@@ -151,16 +152,41 @@ fn stop_reads_if_draining_or_stale(members: &mut BTreeMap<String, Member>, previ
         let is_in_maintenance = ctx.view.snapshot.maintenance_of(name).is_some();
         member.draining = member.state == MemberState::Read && is_in_maintenance;
 
-        let served_reads = previous
-            .members
-            .get(name)
-            .is_some_and(|before| before.state != MemberState::Na);
-        let is_stale = ctx
-            .server_of(name)
-            .is_some_and(|server| server.freshness.why_no_reads(served_reads).is_some());
+        let is_stale = is_stale(ctx, previous, name);
         if member.draining || is_stale {
             member.state = MemberState::Na;
         }
+    }
+}
+
+/// Returns whether a member's report shows that it is not fresh enough for reads.
+fn is_stale(ctx: &Context<'_>, topology: &Topology, name: &str) -> bool {
+    let progress = ctx.server_of(name).map(Progress::of);
+    progress.is_some_and(|progress| reads::why_none(&ctx.view.snapshot, topology, name, progress).is_some())
+}
+
+/// Gives the reads back to the replicas that have lost them only to the primary `lost`, which `next` no longer names.
+pub(super) fn resume_lagging_reads(next: &mut Topology, ctx: &Context<'_>, lost: &str) {
+    let Some(primary) = next.members.get(lost) else { return };
+
+    let mut resumed = Vec::new();
+    for (name, member) in &next.members {
+        let is_behind = ctx.agent(name).and_then(problems::why_stale) == Some(Staleness::Behind);
+        if member.state != MemberState::Na || !is_behind {
+            continue;
+        }
+
+        let is_withheld = ctx.view.snapshot.maintenance_of(name).is_some() || verification::withholds_reads(next, name);
+        let is_readable = replica_state(ctx, name, member.state, &primary.server_uuid) == MemberState::Read;
+        if is_readable && !is_withheld && !is_stale(ctx, next, name) {
+            resumed.push(name.clone());
+        }
+    }
+
+    for name in resumed {
+        next.members
+            .entry(name)
+            .and_modify(|member| member.state = MemberState::Read);
     }
 }
 

@@ -15,11 +15,12 @@ pub(crate) use self::sync_members::{is_adopted_into_sync_set, record_incarnation
 use self::members::{briefly_unreported, current_members, own_member, record_formats, replica_member};
 use self::sync_members::{evicted_by_others, grow_sync_set};
 use crate::context::Context;
-use crate::eligibility::{filters, non_sync};
+use crate::eligibility::{filters, non_sync, problems};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{Durability, DurabilityMode, Handover, MemberState, Topology};
 use crate::model::time::Moment;
+use crate::reads::Staleness;
 use crate::verification;
 
 /// Returns the first topology of a running replica set, with this server as the primary. Returns `None` if the server
@@ -80,6 +81,11 @@ pub(crate) fn without_primary(topology: &Topology, ctx: &Context<'_>, reason: Re
         next.lost = GtidSet::new();
         if let Some(member) = next.members.get_mut(&primary) {
             member.state = MemberState::Na;
+        }
+
+        // The old primary of a switchover keeps serving reads.
+        if reason != Reason::Switchover {
+            members::resume_lagging_reads(&mut next, ctx, &primary);
         }
     }
 
@@ -189,11 +195,11 @@ pub(crate) fn published(topology: &Topology, ctx: &Context<'_>) -> Topology {
     next.primary = Some(ctx.me().to_owned());
     next.last_writer = next.primary.clone();
     next.since = ctx.view.wall.clone();
-    next.members = current_members(topology, ctx, &BTreeSet::new());
+    next.members = current_members(&next, ctx, &BTreeSet::new());
     if next.last_writer != topology.last_writer {
         reset_cooldown(&mut next);
     }
-    next.recovered |= is_whole_after_failover(&next);
+    next.recovered |= is_whole_after_failover(&next, ctx);
 
     // Keep the inherited sync set. Any other replica is recorded before it may acknowledge.
     next.durability.forget(ctx.me());
@@ -209,11 +215,16 @@ fn reset_cooldown(next: &mut Topology) {
 }
 
 /// Returns whether a failover chose the primary, and all members are in service. Non-sync replicas and members
-/// that are `NA` only because of maintenance do not count.
-fn is_whole_after_failover(topology: &Topology) -> bool {
+/// that are `NA` only because of maintenance or a `SOURCE_DELAY` do not count.
+fn is_whole_after_failover(topology: &Topology, ctx: &Context<'_>) -> bool {
     let follows_failover = topology.failed_over_at.is_some() || topology.reason.is_failover();
-    let mut members = topology.members.values();
-    follows_failover && members.all(|member| member.non_sync || member.draining || member.state != MemberState::Na)
+    let is_delayed = |name| ctx.agent(name).and_then(problems::why_stale) == Some(Staleness::Delayed);
+
+    let mut members = topology.members.iter();
+    follows_failover
+        && members.all(|(name, member)| {
+            member.non_sync || member.draining || member.state != MemberState::Na || is_delayed(name)
+        })
 }
 
 /// Returns the topology with the primary's current view of the members, or `None` if nothing changed.
@@ -235,7 +246,7 @@ pub(crate) fn members_changed(
 
     let unreported = briefly_unreported(topology, ctx, unreported_since);
     next.members = current_members(topology, ctx, &unreported);
-    next.recovered |= is_whole_after_failover(&next);
+    next.recovered |= is_whole_after_failover(&next, ctx);
     next.filters = filters::to_record(&next, ctx);
 
     if next.durability.has_sync_set() {

@@ -13,6 +13,7 @@ use crate::model::platform::{Platform, Remedy};
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, MemberState, Mode, Topology};
 use crate::model::snapshot::{ClusterSnapshot, Node};
+use crate::reads::Staleness;
 use crate::setup;
 use crate::verification;
 
@@ -289,17 +290,17 @@ fn agent_problem(snapshot: &ClusterSnapshot, member: &MemberStatus, agent: &Agen
         return Some(Message::new("manually fenced, not eligible until 'mysql-ha-agent unfence'").and(message));
     }
 
-    // A replica that gets no reads because its data differs is already reported for that, so it counts as readable.
+    // A delayed replica is meant to get no reads, and differing data is already reported. Both count as readable.
     let topology = snapshot.topology.record();
     let are_reads_withheld = topology.is_some_and(|topology| verification::withholds_reads(topology, &member.name));
-    let state = if are_reads_withheld {
+    let state = if are_reads_withheld || why_stale(agent) == Some(Staleness::Delayed) {
         Some(MemberState::Read)
     } else {
         member.state
     };
     if matches!(state, Some(MemberState::Na) | None) {
         return match why_stale(agent) {
-            Some(why) => Some(Message::new(why).and(message)),
+            Some(why) => Some(Message::new(why.to_string()).and(message)),
             None => Some(message),
         };
     }

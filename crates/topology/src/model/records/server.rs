@@ -244,19 +244,6 @@ pub enum Freshness {
     Stalled,
 }
 
-impl Freshness {
-    /// Returns why a replica must not serve reads, or `None` if it may. A replica that already serves reads
-    /// (`has_reads`) keeps them if it only lags.
-    #[must_use]
-    pub fn why_no_reads(self, has_reads: bool) -> Option<&'static str> {
-        match self {
-            Self::Stalled => Some("no reads, because replication makes no progress"),
-            Self::Behind if !has_reads => Some("no reads until it has caught up"),
-            Self::CaughtUp | Self::Behind => None,
-        }
-    }
-}
-
 /// The report on errant transactions that is published in `agents/<name>`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DivergenceRecord {
