@@ -153,7 +153,7 @@ tests:
           - exp_labels: {severity: critical, cluster: orders, instance: db1}
             exp_annotations:
               summary: Commits on db1 are blocked because no replica acknowledges them.
-              action: Restore a replica. degrade.allow_times controls how long commits wait.
+              action: Restore a replica, or run 'mysql-ha-agent degrade' to go on without one.
               runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#writes-hang
       - {eval_time: 2m30s, alertname: MysqlHaDegraded}
       - {eval_time: 5m, alertname: MysqlHaNoAcknowledgement}

@@ -48,7 +48,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Commits on {{ $labels.instance }} are blocked because no replica acknowledges them.
-          action: Restore a replica. degrade.allow_times controls how long commits wait.
+          action: Restore a replica, or run 'mysql-ha-agent degrade' to go on without one.
           runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#writes-hang
       - alert: MysqlHaWritesHang
         # 53 is the reason code `blocked`, which causes no failover.
@@ -124,7 +124,7 @@ groups:
           runbook: /usr/share/doc/mysql-ha-agent/docs/guides/verify.md#schedule-it
       - alert: MysqlHaFailoverNotReady
         # Not grouped by reason, because a changing reason would reset the timer.
-        expr: min by (cluster) (mysql_ha_failover_ready{reason!~"paused|cooldown|not_automatic|no_zookeeper"}) == 0
+        expr: min by (cluster) (mysql_ha_failover_ready{reason!~"paused|cooldown|not_automatic|would_block|no_zookeeper"}) == 0
         for: 5m
         labels: {severity: warning}
         annotations:

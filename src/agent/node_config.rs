@@ -109,7 +109,6 @@ mod tests {
             "failover: {durability: lossless, catch_up_timeout: 7s}",
             "degrade: {check_period: 7s}",
             "degrade: {allow_times: 7}",
-            "degrade: {allow_times: 0}",
             "fencing: {kill_connections: false}",
             "tags: {rack: seven}",
             "hooks: {pre_promote: /bin/true}",

@@ -23,8 +23,8 @@ use tracing_subscriber::filter::LevelFilter;
 use crate::check::monitor;
 use crate::config::{self, Config};
 use crate::operations::{
-    bootstrap, config_test, fence, leave, local_lease, maintenance, pause, preremove, prestop, promote, rejoin, remove,
-    session, standby,
+    bootstrap, config_test, degrade, fence, leave, local_lease, maintenance, pause, preremove, prestop, promote,
+    rejoin, remove, session, standby,
 };
 use crate::os::runtime::exit::{Exit, SubcommandError};
 use crate::rewind::prestart;
@@ -154,6 +154,7 @@ async fn run_subcommand(cli: &Cli, config: &Config, out: &Printer) -> Result<Exi
         CliCommand::Maintenance(command) => out.done(&maintenance_command(config, command, out).await?),
         CliCommand::Pause { length, reason } => out.done(&pause::pause(config, *length, reason.as_deref()).await?),
         CliCommand::Resume => out.done(&pause::resume(config).await?),
+        CliCommand::Degrade => out.done(&degrade::degrade(config).await?),
         CliCommand::Fence => {
             let output = fence::fence(config).await?;
             out.show(&output, &output.text, Exit::Done)

@@ -34,6 +34,7 @@ pub use sections::Config;
 pub use validate::Program;
 
 use document::Node;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::DurabilityMode;
 use mysql_ha_core::model::timing::{self, Timing};
 use reader::Reader;
@@ -127,6 +128,30 @@ impl Config {
     pub fn names_server(&self) -> bool {
         // Validation rejects an empty user, so only the placeholder is empty.
         !self.mysql.user.is_empty()
+    }
+
+    /// Checks that the owner has chosen between waiting and degrading, if a failover would leave too few of the
+    /// cluster's `replicas` to commit.
+    ///
+    /// # Errors
+    /// `degrade.allow_times` is omitted. The hints have both choices, and `set` names the place for them.
+    pub(crate) fn check_degrading_is_chosen(&self, replicas: usize, set: &str) -> Result<(), Message> {
+        let required = usize::try_from(self.failover.sync_replicas).unwrap_or(usize::MAX);
+        let is_lossless = self.failover.durability == DurabilityMode::Lossless;
+        if !is_lossless || replicas == 0 || replicas > required || self.degrade.is_chosen {
+            return Ok(());
+        }
+
+        let problem = format!(
+            "with {} servers, too few replicas are left to acknowledge commits while one is down; choose what \
+             happens then",
+            replicas + 1
+        );
+        Err(Message::new(problem)
+            .with_hint(format!("{set}0 makes writes wait, and loses none"))
+            .with_hint(format!(
+                "{set}10 lets writes go on, with their only copy on the primary"
+            )))
     }
 
     /// Returns the possible socket paths, or none if the file sets the endpoint. The right path cannot be detected

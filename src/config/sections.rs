@@ -390,10 +390,19 @@ pub struct Degrade {
     #[default(Duration::from_secs(2))]
     #[serde(with = "Millis::<0, HOUR>")]
     pub check_period: Duration,
-    /// Consecutive failures before `lossless` degrades, and successes before it is restored. 0 means never.
-    #[default(10)]
+    /// Consecutive failures before `lossless` degrades automatically. 0 means never.
     #[serde(with = "Integer::<0, 1_000_000>")]
     pub allow_times: u32,
+    /// Whether the file sets `allow_times`.
+    #[serde(skip)]
+    pub(super) is_chosen: bool,
+}
+
+impl Degrade {
+    /// Returns whether the owner has ruled out degrading, instead of leaving that to the default.
+    pub(crate) fn is_forbidden(&self) -> bool {
+        self.is_chosen && self.allow_times == 0
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, SmartDefault, Serialize, Deserialize)]

@@ -74,6 +74,7 @@ pub(super) fn validate(config: &mut Config, file: &mut Reader<'_>, program: Prog
         derive_timing(config, file);
         check_timing(config, file);
         check_replication(config, file);
+        config.degrade.is_chosen = file.contains("degrade.allow_times");
     }
     if program == Program::Router {
         check_listeners(&config.route, file);

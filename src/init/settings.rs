@@ -146,11 +146,13 @@ impl Settings {
         let Ok(mut example) = Self::parse(EXAMPLE) else {
             return false;
         };
-        // An older example sets defaults that are now commented out.
+        // An older example sets defaults that are now commented out, and another default for degrading.
         for (key, default) in keys::entries(&Config::default()) {
             example.0.entry(key).or_insert(default);
         }
-        self.text("mysql.password").is_some() && self.differences(&example).is_empty()
+        let mut differences = self.differences(&example);
+        differences.retain(|key| *key != "degrade.allow_times");
+        self.text("mysql.password").is_some() && differences.is_empty()
     }
 
     /// Applies a repeated command to the configuration of a host that has not joined yet. Returns whether that changed

@@ -14,6 +14,7 @@ use mysql_ha_core::model::format;
 use mysql_ha_core::model::link::Remote;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::Mode;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 /// Returns success, or exit code 5 and the reason why a restart would fail.
 pub(crate) fn would_start(config: &Config) -> Result<String, SubcommandError> {
@@ -44,9 +45,11 @@ pub(crate) fn would_start(config: &Config) -> Result<String, SubcommandError> {
     Ok("the agent and the guard can start with this configuration\n".to_owned())
 }
 
-/// Fails with exit code 5 if an agent at either site is too old, and with 3 if our own ZooKeeper is unreachable.
+/// Fails with exit code 5 if an agent at either site is too old, or if a pair would stop degrading unasked. Fails with
+/// 3 if our own ZooKeeper is unreachable.
 pub(crate) async fn would_be_admitted(config: &Config) -> Result<(), SubcommandError> {
     let own = session::open_as_is(config).await?.now();
+    check_degrading(config, &own).map_err(refused)?;
     if format::has_admitted(&own, &config.name) {
         return Ok(());
     }
@@ -63,6 +66,22 @@ pub(crate) async fn would_be_admitted(config: &Config) -> Result<(), SubcommandE
         Verdict::Admit => Ok(()),
         Verdict::Wait(why) | Verdict::Refuse(why) => Err(refused(why)),
     }
+}
+
+/// Checks that a pair whose running agent degrades has chosen what the next one does.
+fn check_degrading(config: &Config, snapshot: &ClusterSnapshot) -> Result<(), Message> {
+    let (Some(topology), Some(agent)) = (snapshot.topology.record(), snapshot.agents.get(&config.name)) else {
+        return Ok(());
+    };
+    if agent.record.never_degrades {
+        return Ok(());
+    }
+
+    let voters = topology.members.values().filter(|member| !member.non_sync).count();
+    config.check_degrading_is_chosen(
+        voters.saturating_sub(1),
+        "in agent.yaml on each host, degrade.allow_times: ",
+    )
 }
 
 #[cfg(test)]

@@ -184,8 +184,8 @@ impl PendingMaintenance<'_> {
 
     /// Returns why the member cannot be stopped yet, or `None` if it can.
     fn obstacle(&self, snapshot: &ClusterSnapshot, forecast: Option<&Forecast>) -> Option<Message> {
-        // The operator has chosen not to fail over automatically in these cases.
-        const DELIBERATE: [Readiness; 2] = [Readiness::Paused, Readiness::NotAutomatic];
+        // The operator has chosen not to fail over automatically, or to let the next primary wait for a replica.
+        const DELIBERATE: [Readiness; 3] = [Readiness::Paused, Readiness::NotAutomatic, Readiness::WouldBlock];
 
         if let Some(why) = maintenance::why_not_out(snapshot, self.name) {
             return Some(why);

@@ -5,6 +5,7 @@
 
 pub(crate) mod bootstrap;
 pub(crate) mod config_test;
+pub(crate) mod degrade;
 pub(crate) mod fence;
 pub(crate) mod leave;
 pub(crate) mod local_lease;

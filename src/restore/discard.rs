@@ -199,8 +199,7 @@ async fn check_restored(restorer: &mut Restorer<'_>) -> Result<Restore, RestoreE
     rules::check_replica(&cluster, name)?;
     check_at_target(restorer, &restore).await?;
 
-    let must_not_degrade =
-        findings::topology(&cluster)?.is_lossless() && findings::agent(&cluster, name)?.never_degrades;
+    let must_not_degrade = findings::topology(&cluster)?.is_lossless() && restorer.config.degrade.is_forbidden();
     if must_not_degrade && !restorer.options.allow_degraded {
         let problem = "degrade.allow_times is 0, but commits would wait for no replica until the first clone ends";
         return Err(RestoreError::obstacle(problem, "add --allow-degraded"));

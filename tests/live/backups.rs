@@ -36,6 +36,7 @@ fn a_backup_holds_the_global_read_lock() {
         let before = epoch(&bed.cluster).await;
         let db1 = bed.cluster.host("db1");
         // Set only now, because such a short period could delay adoption.
+        db1.configure("degrade.allow_times", 10);
         db1.reload_with("degrade.check_period", "500ms");
         let lock = db1.hold("FLUSH TABLES WITH READ LOCK").await;
         says(&bed.cluster, "db1", "blocked").await;

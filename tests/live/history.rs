@@ -180,7 +180,8 @@ fn lag_is_no_skip_after_the_primary_has_used_a_gtid_out_of_order() {
 #[ignore = "needs servers"]
 fn unlogged_commits_end_automatic_failover() {
     run("unlogged", async |sandbox| {
-        let bed = TestBed::start(&sandbox, lossless().standalone().default_timing()).await;
+        let options = lossless().standalone().default_timing();
+        let bed = TestBed::start(&sandbox, options.set("*", "degrade.allow_times", 10)).await;
         let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
         let obstacle = db1.data_directory().join("binlog.2147483647").display().to_string();
         db1.run(&["touch", &obstacle]);

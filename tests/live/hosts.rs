@@ -122,8 +122,8 @@ fn dead_hosts_are_removed_only_outside_the_sync_set() {
             own_accounts: true,
             ..lossless().standalone()
         };
-        // db2 ends up without replicas. Let it degrade after 5 s instead of 20 s.
-        let bed = TestBed::start(&sandbox, options.set("db2", "degrade.check_period", "500ms")).await;
+        // db2 ends up without replicas. Let it degrade.
+        let bed = TestBed::start(&sandbox, options.set("db2", "degrade.allow_times", 3)).await;
         let cluster = &bed.cluster;
         let recorded = json!({"db2": ["repl_db2"], "db3": ["repl_db3"], "db4": ["repl_db4"]});
         cluster

@@ -131,6 +131,7 @@ fn non_sync_replica_is_promoted_by_name_after_the_main_site_is_lost() {
             .subcommand("db3", &["promote", "db3", "--allow-data-loss"])
             .await
             .expect_code(0);
+        cluster.subcommand("db3", &["degrade"]).await.expect_code(0);
         let writable = |topology: &Value| topology["primary"] == "db3" && topology["durability"]["degraded"] == true;
         cluster
             .wait_for_topology("db3 is the primary, and does not wait for replicas", LIMIT, writable)

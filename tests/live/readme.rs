@@ -261,8 +261,6 @@ fn bare_servers_are_bootstrapped_and_hosts_change_as_documented() {
             replicate: false,
             ..lossless().standalone().default_timing()
         };
-        // The cluster is degraded until the first clone has acknowledged for ten periods: 5 s instead of 20 s.
-        let options = options.set("db1", "degrade.check_period", "500ms");
         let own_account =
             |options: ClusterOptions, host| options.set(host, "mysql.replication.user", format!("repl_{host}"));
         let cluster = Cluster::start(

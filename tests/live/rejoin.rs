@@ -227,7 +227,7 @@ fn a_diverged_old_primary_is_rebuilt_by_policy() {
 #[ignore = "needs servers"]
 fn broken_clone_is_retried() {
     run("rejoin_breaks", async |sandbox| {
-        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let bed = TestBed::start(&sandbox, lossless().standalone().set("*", "degrade.allow_times", 10)).await;
         let cluster = &bed.cluster;
         let before = epoch(cluster).await;
         let (db2, db3) = (cluster.host("db2"), cluster.host("db3"));

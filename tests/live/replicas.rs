@@ -9,9 +9,9 @@ use super::documented;
 use super::eligibility::both_report_problem;
 use super::readme::execute_printed;
 
-/// Makes db3 degrade after 5 s instead of 20 s, for tests that leave it as a primary without replicas.
+/// Lets db3 degrade, for tests that leave it as a primary without replicas.
 fn db3_degrades_soon() -> ClusterOptions {
-    lossless().standalone().set("db3", "degrade.check_period", "500ms")
+    lossless().standalone().set("db3", "degrade.allow_times", 3)
 }
 
 /// A stale replica is not promoted even as the last survivor, and `status` says why. The failover completes once a

@@ -46,6 +46,7 @@ fn primary_zone_acknowledges_while_no_other_zone_does() {
         let bed = TestBed::start(&sandbox, options.standalone()).await;
         let before = epoch(&bed.cluster).await;
         // db2 must join before the cluster degrades, now after 5 s. Setting this earlier could delay adoption.
+        bed.cluster.host("db1").configure("degrade.allow_times", 10);
         bed.cluster.host("db1").reload_with("degrade.check_period", "500ms");
         bed.cluster.host("db3").kill(Kind::Mysqld);
         let joined = |topology: &Value| {

@@ -16,6 +16,10 @@ use crate::model::records::{
 use crate::model::service::SLOW_COMMIT;
 use crate::model::snapshot::{ClusterSnapshot, Node, UnreadableAgent};
 
+/// The ways to end a wait for replicas.
+pub const DEGRADE_HINT: &str = "bring a replica back, or run 'mysql-ha-agent degrade' to go on until then with the \
+                                only copy of new writes on the primary";
+
 /// Returns the `topology` record, or why there is none.
 pub fn topology(snapshot: &ClusterSnapshot) -> Result<&Topology, Message> {
     match &snapshot.topology {

@@ -45,8 +45,8 @@ pub(crate) struct LocalState {
     pub(crate) pause: Option<PauseTerm>,
     /// When this primary entered the failsafe. Cleared once its lease is valid again.
     pub(crate) failsafe_since: Option<Moment>,
-    /// The count towards degrading, while commits wait. It outlasts the role, which a lost lease interrupts.
-    pub(crate) missed_acks: Option<Counters>,
+    /// The counts towards degrading and restoring. They outlast the role, which a lost lease interrupts.
+    pub(crate) acks: Counters,
     /// The IO thread.
     pub(crate) receiver: Receiver,
     /// Problems that one reading does not show.
@@ -151,7 +151,7 @@ impl LocalState {
         failsafe::observe(ctx, &mut self.failsafe_since);
         failsafe::observe_receiver(ctx, &mut self.receiver);
         if ctx.others_master().is_some() || ctx.exited() {
-            self.missed_acks = None;
+            self.acks = Counters::default();
         }
 
         self.eligibility.observe(ctx);

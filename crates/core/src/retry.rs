@@ -74,6 +74,8 @@ pub(crate) const MARKER: Retry = Retry {
 };
 /// Resetting semi-sync, if commits still do not wait after the last reset. Each one disconnects the replicas.
 pub(crate) const RESET_SEMI_SYNC: Retry = repair(Duration::from_millis(500));
+/// Releasing deadlocked commits. Each time disconnects the clients.
+pub(crate) const RELEASE_COMMITS: Retry = every(secs(10));
 /// Evicting a member that is still connected. It uses an account that is not recorded.
 pub(crate) const EVICT_AGAIN: Retry = every(secs(60));
 /// Ending the delayed logins of an evicted member. Its readmission waits for that.

@@ -22,3 +22,9 @@
 {{- if or (regexMatch "^(root|agent|repl_.*|mysql_ha.*)$" .Values.auth.username) (regexMatch "^(mysql|mysql_ha|sys|information_schema|performance_schema)$" .Values.auth.database) }}
 {{- fail "auth.username and auth.database must not be names that MySQL or the agent uses" }}
 {{- end }}
+{{- $config := .Values.agent.config | default dict }}
+{{- $failover := $config.failover | default dict }}
+{{- $isTight := le (sub (int .Values.members) 1) (int ($failover.sync_replicas | default 1)) }}
+{{- if and $isTight (ne (toString $failover.durability) "async") (not (hasKey ($config.degrade | default dict) "allow_times")) }}
+{{- fail "too few replicas are left to acknowledge commits while one member is down: set agent.config.degrade.allow_times to 0 to make writes wait then, or to 10 to let them go on with their only copy on the primary" }}
+{{- end }}

@@ -134,6 +134,12 @@ impl LocalCheck<'_> {
             self.denied_version = None;
         }
 
+        // A waiting account statement blocks this reading as well as every login.
+        let commits_wait = self.server.inspect(|server| server.unacknowledged.is_some());
+        if commits_wait && matches!(result, Err(MysqlError::Timeout { .. })) {
+            self.server.update(|server| server.service.logins.record(true));
+        }
+
         // Old results must not stand in for new ones, so the second failure in a row removes them.
         if result.is_err() && self.last_read_failed {
             self.server.update(|server| {

@@ -5,6 +5,7 @@ use tracing::{info, warn};
 use crate::http::metrics::Metrics;
 use mysql_ha_core::context::Context;
 use mysql_ha_core::model::ack_evidence::Finding;
+use mysql_ha_core::model::records::Bypass;
 
 /// Tracks which bypasses have been reported.
 #[derive(Debug, Default)]
@@ -25,14 +26,17 @@ impl Bypasses {
         let evidence = &ctx.view.server.ack_evidence;
         let finding = evidence.last_finding.map(|finding| (evidence.epoch, finding));
         let mut begun = None;
-        if finding != self.finding && durability.requires_acks() {
+        // The agent itself switches semi-sync off to end a deadlock.
+        let is_own_release = durability.bypass == Some(Bypass::Deadlock);
+        if finding != self.finding && durability.requires_acks() && !is_own_release {
             begun = finding.map(|(_, finding)| finding.bypass);
         }
         self.finding = finding;
 
         // The primary has reported its findings before `topology` shows them.
         let current = ctx.bypass();
-        let is_known = self.was_bypassed || (ctx.last_writer() == Some(ctx.me()) && durability.bypass.is_some());
+        let is_own_finding = ctx.last_writer() == Some(ctx.me()) && durability.bypass.is_some_and(Bypass::is_probed);
+        let is_known = self.was_bypassed || is_own_finding;
         if begun.is_none() && !is_known {
             begun = current;
         }

@@ -23,7 +23,15 @@ Examples:
 const HELP_GROUPS: [(&str, &[&str]); 3] = [
     (
         "Cluster commands (on any host that reaches ZooKeeper)",
-        &["status", "history", "promote", "maintenance", "pause", "resume"],
+        &[
+            "status",
+            "history",
+            "promote",
+            "maintenance",
+            "pause",
+            "resume",
+            "degrade",
+        ],
     ),
     (
         "Host commands (as root on a database host)",

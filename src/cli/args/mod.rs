@@ -146,6 +146,12 @@ pub enum CliCommand {
     /// Resume automatic failover after a pause
     Resume,
 
+    /// Let the primary commit alone until a replica is back
+    ///
+    /// Releases the commits that wait for a replica. New writes then exist only on the primary, and there is no
+    /// automatic failover. Semi-sync resumes automatically.
+    Degrade,
+
     /// Switch over to the best candidate if this server is the primary
     Handover,
 
@@ -235,7 +241,7 @@ pub enum ConfigCommand {
 
     /// Test whether the agent and the guard would start; contacts no server by default
     Test {
-        /// Also ask ZooKeeper whether the other agents are recent enough
+        /// Also ask ZooKeeper whether the cluster is ready for this version
         #[arg(long)]
         online: bool,
     },
@@ -252,6 +258,7 @@ impl CliCommand {
                 | Maintenance(_)
                 | Pause { .. }
                 | Resume
+                | Degrade
                 | Leave
                 | Rotate(_)
                 | Standby(_)
@@ -269,9 +276,12 @@ impl CliCommand {
         match self {
             Self::Route => Program::Router,
             Self::Status { all: true, .. } => Program::Fleet,
-            Self::Promote(_) | Self::Status { .. } | Self::History { .. } | Self::Pause { .. } | Self::Resume => {
-                Program::Client
-            }
+            Self::Promote(_)
+            | Self::Status { .. }
+            | Self::History { .. }
+            | Self::Pause { .. }
+            | Self::Resume
+            | Self::Degrade => Program::Client,
             Self::Maintenance(MaintenanceCommand::On(_) | MaintenanceCommand::Off(_)) => Program::Client,
             _ => Program::Agent,
         }
@@ -324,6 +334,7 @@ mod tests {
           maintenance  Take one member out of service, or bring it back
           pause        Suspend automatic failover
           resume       Resume automatic failover after a pause
+          degrade      Let the primary commit alone until a replica is back
 
         Host commands (as root on a database host):
           init         Set up this host: configuration, MySQL settings, accounts and services

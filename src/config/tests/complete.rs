@@ -27,7 +27,7 @@ fn minimal_file_has_the_documented_defaults() {
     );
     assert_eq!((config.failover.sync_replicas, config.failover.priority), (1, 100));
     assert_eq!(config.degrade.check_period, Duration::from_secs(2));
-    assert_eq!(config.degrade.allow_times, 10);
+    assert_eq!(config.degrade.allow_times, 0);
     assert!(config.fencing.kill_connections && config.rejoin.rewind && config.failover.failsafe);
     assert_eq!(config.rejoin.policy, RejoinPolicy::Auto);
     assert_eq!(

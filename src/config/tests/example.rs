@@ -17,8 +17,9 @@ const REFERENCE: &str = include_str!("../../../docs/reference/configuration.md")
 /// Stands for all tags, which have user-defined names.
 const TAGS: &str = "tags.<name>";
 
-/// The keys whose default depends on other keys. A copy of the example must not fix them.
-const DERIVED: [&str; 6] = [
+/// The keys whose default depends on other keys, or that a pair must choose. A copy of the example must not fix them.
+const DERIVED: [&str; 7] = [
+    "degrade.allow_times",
     "zookeeper.session_timeout",
     "zookeeper.renew_interval",
     "zookeeper.op_timeout",

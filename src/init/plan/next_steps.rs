@@ -32,8 +32,13 @@ impl Plan {
             ));
         }
 
+        let pair = if config.degrade.is_forbidden() {
+            " (or 'would_block', in a pair)"
+        } else {
+            ""
+        };
         self.next.push(format!(
-            "Some warnings are normal until all hosts have joined. Then wait for 'failover ready' in:\n  \
+            "Some warnings are normal until all hosts have joined. Then wait for 'failover ready'{pair} in:\n  \
              mysql-ha-agent status{option}"
         ));
         if let Some(listen) = &config.http.listen {

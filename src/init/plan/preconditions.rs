@@ -11,6 +11,7 @@ use mysql_ha_core::model::message::Message;
 pub(super) fn check(input: &Input<'_>, role: Role) -> Result<(), Message> {
     check_config_allows_role(input, role)?;
     check_startup_options(input)?;
+    check_degrading_is_chosen(input, role)?;
 
     let can_restart_agent = input.units().is_some();
     if input.needs_restart() && input.is_agent_running() && !can_restart_agent {
@@ -51,6 +52,20 @@ fn check_config_allows_role(input: &Input<'_>, role: Role) -> Result<(), Message
         );
     }
     Ok(())
+}
+
+/// Makes the owner of a new pair choose between waiting and degrading.
+fn check_degrading_is_chosen(input: &Input<'_>, role: Role) -> Result<(), Message> {
+    if role != Role::Primary || input.cluster_exists() || input.is_observing() {
+        return Ok(());
+    }
+
+    let set = match input.agent_yaml {
+        Some(_) => "--set degrade.allow_times=",
+        None => "in agent.yaml on each host, degrade.allow_times: ",
+    };
+    let replicas = input.args.replicas.len().max(input.server.replicas);
+    input.config.check_degrading_is_chosen(replicas, set)
 }
 
 /// Fails if mysqld must restart with other options. The error lists all of them, so that one restart is enough.

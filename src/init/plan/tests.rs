@@ -520,7 +520,10 @@ fn an_interruption_at_any_point_changes_nothing_in_the_result() {
     let empty = Host::empty().with("gtid_mode", "OFF");
     for (host, options) in [
         (Host::primary(), "--replicas db2,db3"),
-        (Host::new("db1").with("gtid_mode", "OFF"), "--replicas db2 --bootstrap"),
+        (
+            Host::new("db1").with("gtid_mode", "OFF"),
+            "--replicas db2,db3 --bootstrap",
+        ),
         (Host::replica(), "--join f"),
         (mha, "--join f"),
         (empty.clone(), "--join f --clone"),
@@ -629,7 +632,7 @@ fn new_accounts_may_be_for_a_standby() {
         "{next}"
     );
     let next = Host::new("db4")
-        .plan("--share f --cluster dr --zookeeper zk4 --replicas db5 --bootstrap")
+        .plan("--share f --cluster dr --zookeeper zk4 --replicas db5,db6 --bootstrap")
         .unwrap()
         .next;
     assert!(
@@ -853,6 +856,11 @@ fn refusals_name_the_fix() {
         ),
         (Host::empty(), "--join f --clone --from db9", "correct --from"),
         (Host::empty(), "--join f", "add --clone"),
+        (
+            Host::new("db1"),
+            "--replicas db2 --bootstrap",
+            "--set degrade.allow_times=0",
+        ),
         (
             changed(Host::empty(), |host| host.server.replicas = 1),
             "--join f --clone",

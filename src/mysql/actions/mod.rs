@@ -23,6 +23,7 @@ pub(crate) mod no_ops;
 mod partial_transaction;
 mod plugins;
 mod relay_log;
+mod release_commits;
 pub(super) mod replicate;
 mod reset_gtids;
 mod reset_semi_sync;
@@ -134,6 +135,7 @@ impl Control {
                 semisync::await_acknowledgements(&mut self.conn, *count).await
             }
             MysqlAction::ResetSemiSync { count } => reset_semi_sync::reset(self, *count).await,
+            MysqlAction::ReleaseCommits { count } => release_commits::release(self, *count).await,
             MysqlAction::LoadSemiSync { lift } => {
                 self.reader.forget();
                 plugins::load(self, *lift).await

@@ -43,9 +43,9 @@ pub struct Session {
 
 /// A commit waits for semi-sync.
 pub const NO_ACKNOWLEDGEMENT: &str = "no replica acknowledges the commit (semi-sync)";
-/// Appended if a blocked commit is an account statement. It holds the ACL lock, so bringing a replica back does not
-/// help (`docs/internals/hazards.md#16-stuck-commits`).
-const LOGINS_BLOCKED: &str = "a blocked account statement prevents all logins, including replicas";
+/// Appended if a blocked commit is an account statement. It holds the ACL lock
+/// (`docs/internals/hazards.md#47-deadlocked-commits`).
+const LOGINS_BLOCKED: &str = "a blocked account statement prevents all logins until a replica is back";
 
 /// The beginning of the state of a session whose commit waits for semi-sync.
 const WAITING_FOR_ACK: &str = "Waiting for semi-sync ACK";
@@ -87,9 +87,7 @@ pub fn describe_ack_wait(sessions: &[Session]) -> Message {
         return message;
     }
 
-    message
-        .and(LOGINS_BLOCKED)
-        .with_hint("wait until the cluster degrades; if degrade.allow_times is 0, raise it and reload the agent")
+    message.and(LOGINS_BLOCKED)
 }
 
 impl Session {

@@ -6,6 +6,7 @@ use super::plan::{Candidate, Plan};
 use mysql_ha_core::context::Context;
 use mysql_ha_core::eligibility::candidates::{why_not_chosen, why_not_promotable};
 use mysql_ha_core::eligibility::non_sync;
+use mysql_ha_core::findings;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{DurabilityMode, Topology};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
@@ -94,9 +95,8 @@ fn no_replica_left(mode: DurabilityMode, voters: &[&str], target: Option<&str>) 
         return None;
     }
 
-    let warning = format!("no replica is left: writes on {target} hang until one connects or durability degrades");
-    let hint = "restore a replica; degrading takes degrade.check_period × degrade.allow_times, if enabled";
-    Some(Message::new(warning).with_hint(hint))
+    let warning = format!("no replica is left: writes on {target} hang until one connects");
+    Some(Message::new(warning).with_hint(findings::DEGRADE_HINT))
 }
 
 /// Returns the plan's entry for the member `name`. `obstacle` is why it cannot be promoted, if so.

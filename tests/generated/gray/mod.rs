@@ -69,7 +69,7 @@ fn options(sandbox: &Sandbox, case: Case) -> ClusterOptions {
     // Only a member with its own account can be evicted. Half of the cases have to do without that.
     options.own_accounts = case.clients == Clients::Pooled;
     match case.policy {
-        Policy::Degrade => options,
+        Policy::Degrade => options.set("*", "degrade.allow_times", 10),
         Policy::Block => options.set("*", "degrade.allow_times", 0),
     }
 }

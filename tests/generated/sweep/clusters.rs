@@ -16,6 +16,8 @@ impl Clusters {
     pub(crate) async fn start(sandbox: &Sandbox, has_standby: bool) -> Self {
         // The load of the other clusters must not expire the lease.
         let options = lossless().standalone().long_lease();
+        // A case that breaks one replica still expects writes after a failover.
+        let options = options.set("*", "degrade.allow_times", 10);
         // A fixed winner makes the cases on one replica repeatable.
         let options = options.set("db2", "failover.priority", 200);
         let zookeeper = vec!["tickTime=2000".into()];

@@ -369,7 +369,7 @@ fn failover_readiness_metric() {
         (
             "empty sync set",
             primary().with(|w| w.topology().durability.sync.clear()),
-            Readiness::Degraded,
+            Readiness::NoQuorum,
         ),
         (
             "a sync set member has diverged",

@@ -150,7 +150,7 @@ pub fn check(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result<(),
         return Ok(());
     }
 
-    if needs == Needs::Commits && others_may_degrade(snapshot, name) {
+    if needs == Needs::Commits {
         // A degraded primary evicts nobody, so the member's own agent must confirm that it leaves.
         findings::agent(snapshot, name).map_err(|absent| absent.context(name))?;
         return Ok(());
@@ -210,14 +210,6 @@ fn only_observes(snapshot: &ClusterSnapshot, name: &str) -> bool {
     agent.is_some_and(|agent| agent.record.mode == Mode::Observe)
 }
 
-/// Returns whether every agent but that of `name` is configured to allow degraded durability.
-fn others_may_degrade(snapshot: &ClusterSnapshot, name: &str) -> bool {
-    snapshot
-        .agents
-        .iter()
-        .all(|(other, agent)| other == name || !agent.record.never_degrades)
-}
-
 /// Checks that commits would have the configured durability with the replicas `remaining` without `name`.
 fn check_durability(
     snapshot: &ClusterSnapshot,
@@ -232,14 +224,8 @@ fn check_durability(
              (failover.sync_replicas)",
             durability.ack_count()
         );
-        let prerequisite = if others_may_degrade(snapshot, name) {
-            ""
-        } else {
-            ", which needs degrade.allow_times above 0"
-        };
-        return Err(too_few_replicas(snapshot, name, problem).with_hint(format!(
-            "add or repair a replica, or do without semi-sync and failover by adding --allow-degraded{prerequisite}"
-        )));
+        return Err(too_few_replicas(snapshot, name, problem)
+            .with_hint("add or repair a replica, or do without semi-sync and failover by adding --allow-degraded"));
     }
 
     if durability.degraded {
@@ -267,12 +253,6 @@ fn failover_obstacle(
     eligible.retain(|agent| candidates::may_be_chosen(&without_member, &without_primary, &agent.name));
     if eligible.len() <= replicas.promoted {
         return Some("no replica would be eligible for promotion");
-    }
-
-    let replicas_after_failover = replicas.remaining().saturating_sub(1);
-    let would_have_to_degrade = topology.is_lossless() && !topology.durability.is_enough(replicas_after_failover);
-    if would_have_to_degrade && eligible.iter().any(|agent| agent.never_degrades) {
-        return Some("the next primary would have too few replicas, and degrade.allow_times is 0");
     }
     None
 }

@@ -93,16 +93,13 @@ impl State {
         enter!(self, Promoting, Promotion::new(ctx, term, self.candidate()))
     }
 
-    /// Enters the primary role, unless it is the current one. An adoption or a promotion begins a new term.
+    /// Enters the primary role, unless it is the current one.
     fn become_primary(&mut self, ctx: &Context<'_>) -> &mut Primary {
-        let adopted = matches!(self, Self::Unadopted(unadopted) if unadopted.adopting.is_some());
         let promoted = matches!(self, Self::Promoting(promotion) if promotion.enabled_writes());
 
         let initial_state = || {
             if promoted {
-                Primary::new_term(Some(ctx.now))
-            } else if adopted {
-                Primary::new_term(None)
+                Primary::promoted(ctx.now)
             } else {
                 Primary::default()
             }

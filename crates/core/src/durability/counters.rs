@@ -4,7 +4,8 @@
 //! Each period counts at most once, however many commits wait. A success resets the failures and a failure resets the
 //! successes, so flapping causes no transition. A late acknowledgement is still a success, so slow replicas do not
 //! cause degrading. While degraded there are no acknowledgements. A success then means that enough members have
-//! *received* a GTID set that is old enough to appear in their reports.
+//! *received* a GTID set that is old enough to appear in their reports. One such report restores semi-sync, unless the
+//! last restore has not lasted.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,13 +14,24 @@ use crate::model::gtid::GtidSet;
 use crate::model::node_config::Policy;
 use crate::model::time::Moment;
 
-/// Consecutive failures and successes. Not persisted, so a restarted agent starts from zero.
+/// Acknowledgements that stop within this time of a restore are flapping.
+const FLAP_WINDOW: Duration = Duration::from_secs(60);
+
+/// The successes that end flapping if `degrade.allow_times` is 0.
+const DEFAULT_SUCCESSES: u32 = 10;
+
+/// Consecutive failures and successes. They outlast a lost lease, but neither the agent nor mysqld.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Counters {
     failures: u32,
     successes: u32,
-    /// Set by [`Counters::never_failed`], and cleared by the first failure.
-    never_failed: bool,
+    /// When commits were last found to wait in vain.
+    failed_at: Option<Moment>,
+    /// When semi-sync was last off after such a failure.
+    off_at: Option<Moment>,
+    is_flapping: bool,
+    /// While degraded: enough members have received a recent executed set.
+    is_caught_up: bool,
     /// When the current period began.
     period_start: Option<Moment>,
     /// The send time of the last heartbeat acknowledged before this period. Any later one counts as a success.
@@ -37,6 +49,8 @@ pub(crate) struct AckState<'a> {
     pub(crate) missing: Option<Moment>,
     /// Commits have returned since the last acknowledgement only because somebody released them.
     pub(crate) were_released: bool,
+    /// Source-side semi-sync is on.
+    pub(crate) is_on: bool,
     /// The primary's executed set.
     pub(crate) executed: &'a GtidSet,
     /// The maximum age of the received set in a healthy replica's report.
@@ -44,13 +58,11 @@ pub(crate) struct AckState<'a> {
 }
 
 impl Counters {
-    /// Returns counters for a primary that this process has just adopted, promoted or switched to `lossless`. Nothing
-    /// has failed yet, so semi-sync can be enabled without waiting for successes.
-    pub(crate) fn never_failed() -> Self {
-        Self {
-            never_failed: true,
-            ..Self::default()
-        }
+    /// Notes that commits would wait in vain, without waiting for a period to show it.
+    pub(crate) fn fail(&mut self, now: Moment) {
+        self.failed_at = Some(now);
+        self.successes = 0;
+        self.is_caught_up = false;
     }
 
     /// Updates the counters. `received` returns whether enough sync set members have received a GTID set.
@@ -74,23 +86,41 @@ impl Counters {
             self.failures = 0;
         }
 
-        let period_start = *self.period_start.get_or_insert(now);
-        if now.since(period_start) < policy.period {
-            return;
+        if degraded && !acks.is_on && self.failed_at.is_some() {
+            self.off_at = Some(now);
         }
 
-        // The period is over. It counts as a failure, as a success, or not at all.
         self.drop_old_sets(acks.report_age, now);
-        let succeeded = if degraded {
-            self.executed.front().is_none_or(|(_, set)| received(set))
-        } else {
-            was_acknowledged
-        };
+        let period_start = *self.period_start.get_or_insert(now);
+        if now.since(period_start) >= policy.period {
+            let succeeded = if degraded {
+                self.executed.front().is_none_or(|(_, set)| received(set))
+            } else {
+                was_acknowledged
+            };
+            self.end_period(policy, degraded, succeeded, acks, now);
+        }
+
+        // The executed set stands still while commits wait, so a set from that time proves nothing.
+        self.is_caught_up = degraded
+            && match self.executed.front() {
+                Some((at, set)) => Some(*at) > self.failed_at && received(set),
+                None => received(&GtidSet::new()),
+            };
+    }
+
+    /// Counts a period as a failure, as a success, or not at all.
+    fn end_period(&mut self, policy: Policy, degraded: bool, succeeded: bool, acks: AckState<'_>, now: Moment) {
         let heartbeat_is_overdue = acks.missing.is_some_and(|sent| now.since(sent) >= policy.period);
+        if heartbeat_is_overdue && acks.is_on {
+            let waited = policy.period * self.failures.min(policy.times.unwrap_or(0));
+            self.is_flapping = self.off_at.is_some_and(|at| now.since(at) < FLAP_WINDOW + waited);
+            self.fail(now);
+        }
+
         if heartbeat_is_overdue || (degraded && !succeeded) {
             self.failures = self.failures.saturating_add(1);
             self.successes = 0;
-            self.never_failed = false;
         } else if succeeded {
             self.failures = 0;
             self.successes = self.successes.saturating_add(1);
@@ -116,14 +146,24 @@ impl Counters {
         policy.times.is_some_and(|times| self.failures >= times)
     }
 
-    /// Returns whether there were enough consecutive successes to re-enable semi-sync.
+    /// Returns whether a degraded primary may enable semi-sync.
     pub(crate) fn may_restore(&self, policy: Policy) -> bool {
-        self.never_failed || self.successes >= policy.times.unwrap_or(0)
+        if self.is_flapping {
+            self.successes >= policy.times.unwrap_or(DEFAULT_SUCCESSES)
+        } else {
+            self.is_caught_up
+        }
     }
 
-    /// Returns the consecutive `(failures, successes)`, for messages.
-    pub(crate) fn consecutive(&self) -> (u32, u32) {
-        (self.failures, self.successes)
+    /// Returns whether a degraded primary should disable semi-sync. One that has never failed leaves it on, as after
+    /// the adoption of a cluster that already uses it.
+    pub(crate) fn should_disable(&self, policy: Policy) -> bool {
+        self.failed_at.is_some() && !self.may_restore(policy)
+    }
+
+    /// Returns the number of consecutive failures.
+    pub(crate) fn failures(&self) -> u32 {
+        self.failures
     }
 }
 
@@ -153,6 +193,7 @@ mod tests {
                     acknowledged: (*ok && !degraded).then(|| at(now)),
                     missing: (!*ok && !degraded).then(|| at(start)),
                     were_released: false,
+                    is_on: !degraded,
                     executed: &GtidSet::new(),
                 };
                 counters.observe(POLICY, degraded, acks, |_| *ok, at(now));
@@ -174,13 +215,52 @@ mod tests {
         );
     }
 
-    #[test]
-    fn failure_resets_consecutive_successes_while_degraded() {
+    /// Returns counters that have degraded, and the time after a while without replicas.
+    fn after_an_outage() -> (Counters, u64) {
         let mut counters = Counters::default();
-        let now = run(&mut counters, true, 0, &[true, true, false, true, true]);
-        assert!(!counters.may_restore(POLICY), "{counters:?}");
-        run(&mut counters, true, now, &[true]);
+        let now = run(&mut counters, false, 0, &[false; 3]);
+        let now = run(&mut counters, true, now, &[false; 3]);
+        assert!(counters.should_disable(POLICY), "{counters:?}");
+        (counters, now)
+    }
+
+    #[test]
+    fn one_report_restores_after_an_outage() {
+        let (mut counters, now) = after_an_outage();
+        let acks = AckState {
+            acknowledged: None,
+            missing: None,
+            were_released: false,
+            is_on: false,
+            executed: &GtidSet::new(),
+            report_age: REPORT_AGE,
+        };
+        counters.observe(POLICY, true, acks, |_| true, at(now + 1));
         assert!(counters.may_restore(POLICY), "{counters:?}");
+    }
+
+    #[test]
+    fn what_replicas_had_while_commits_waited_restores_nothing() {
+        let mut counters = Counters::default();
+        let now = run(&mut counters, false, 0, &[false; 3]);
+        run(&mut counters, true, now, &[true]);
+        assert!(counters.should_disable(POLICY), "{counters:?}");
+    }
+
+    #[test]
+    fn successes_are_counted_only_after_flapping() {
+        let restores_at_once = |good_periods: usize| {
+            let (mut counters, now) = after_an_outage();
+            let now = run(&mut counters, false, now, &vec![true; good_periods]);
+            let now = run(&mut counters, false, now, &[false; 3]);
+            let now = run(&mut counters, true, now, &[false, false, true, true, false, true, true]);
+            let restores = counters.may_restore(POLICY);
+
+            run(&mut counters, true, now, &[true]);
+            assert!(counters.may_restore(POLICY), "{counters:?}");
+            restores
+        };
+        assert!(!restores_at_once(5) && restores_at_once(40));
     }
 
     /// The primary writes continuously, and the replicas' reports are a few seconds old.
@@ -198,6 +278,7 @@ mod tests {
                     acknowledged: None,
                     missing: None,
                     were_released: false,
+                    is_on: false,
                     executed: &upto(now),
                     report_age: REPORT_AGE,
                 };
@@ -219,7 +300,7 @@ mod tests {
     fn waiting_commits_count_as_one_failure_per_period() {
         let mut counters = Counters::default();
         run(&mut counters, false, 0, &[false]);
-        assert_eq!(counters.consecutive().0, 1);
+        assert_eq!(counters.failures(), 1);
     }
 
     /// Returns whether the cluster degrades if each heartbeat is acknowledged after `latency_ms` milliseconds.
@@ -234,6 +315,7 @@ mod tests {
                 acknowledged: last.map(at),
                 missing,
                 were_released: false,
+                is_on: true,
                 executed: &GtidSet::new(),
                 report_age: REPORT_AGE,
             };
@@ -249,12 +331,10 @@ mod tests {
     }
 
     #[test]
-    fn new_primary_needs_no_successes_before_the_first_failure() {
-        assert!(!Counters::default().may_restore(POLICY));
-
-        let mut counters = Counters::never_failed();
-        assert!(counters.may_restore(POLICY));
-        run(&mut counters, true, 0, &[true, false]);
-        assert!(!counters.may_restore(POLICY), "{counters:?}");
+    fn semi_sync_stays_on_until_it_has_failed() {
+        let mut counters = Counters::default();
+        assert!(!counters.should_disable(POLICY));
+        counters.fail(at(0));
+        assert!(counters.should_disable(POLICY));
     }
 }

@@ -21,7 +21,7 @@ use crate::model::facts::{ServerFacts, has_data_conflict};
 use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
-use crate::model::records::{Conflict, Role, Topology};
+use crate::model::records::{Bypass, Conflict, Role, Topology};
 use crate::model::time::{Moment, Wall};
 use crate::recovery::clone;
 use crate::verification::{conflicts, unverified};
@@ -356,7 +356,12 @@ pub(crate) fn describe_primary(ctx: &Context<'_>) -> Option<Message> {
 ///
 /// If it may not degrade and has committed nothing since, its replicas still have every acknowledged write. It is then
 /// detached itself.
-pub(crate) fn on_primary(ctx: &Context<'_>, history: &mut History, sync: &mut SyncState) -> Option<Outcome> {
+pub(crate) fn on_primary(
+    ctx: &Context<'_>,
+    history: &mut History,
+    sync: &mut SyncState,
+    acks: &mut Counters,
+) -> Option<Outcome> {
     let topology = ctx.topology()?;
     let unlogged = is_unlogged(ctx);
     let is_intact = !history.is_broken && !unlogged && !ctx.is_detached();
@@ -367,7 +372,8 @@ pub(crate) fn on_primary(ctx: &Context<'_>, history: &mut History, sync: &mut Sy
     // A late acknowledgement for the deleted log releases the first new commits, which no replica has.
     let has_committed = unlogged || !ctx.facts()?.executed.is_empty();
     let may_degrade = ctx.view.config.degrade.times.is_some();
-    if topology.record.durability.requires_acks() && !may_degrade && !has_committed {
+    let commits_must_wait = topology.record.durability.requires_acks() && !may_degrade;
+    if commits_must_wait && !has_committed {
         return detach_self(ctx, history);
     }
 
@@ -375,20 +381,20 @@ pub(crate) fn on_primary(ctx: &Context<'_>, history: &mut History, sync: &mut Sy
     let mut next = topology.record.clone();
     next.detach_all_but(ctx.me());
     next.durability.degraded = is_lossless;
-    next.durability.bypass = None;
+    next.durability.bypass = commits_must_wait.then_some(Bypass::BrokenHistory);
     next.durability.floor = GtidSet::new();
     next.forgotten = None;
 
     let is_recorded = next == topology.record;
     if is_recorded {
         history.is_broken = false;
-        if is_lossless && !may_degrade {
+        if commits_must_wait {
             return block_unreplicated_commits(ctx);
         }
         return None;
     }
 
-    sync.degrade = Counters::default();
+    acks.fail(ctx.now);
     sync.degraded_over = Some(topology.version);
 
     let cause = if unlogged {

@@ -4,6 +4,7 @@ mod ack_count;
 pub(super) mod acks;
 pub(crate) mod bypass;
 pub(crate) mod counters;
+pub(crate) mod deadlock;
 pub(crate) mod eviction;
 pub(crate) mod history;
 pub(crate) mod log_order;

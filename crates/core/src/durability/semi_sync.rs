@@ -13,8 +13,10 @@ use super::{ack_count, settings};
 use crate::context::Context;
 use crate::decision::Outcome;
 use crate::eligibility::{rehearsals, stalls};
+use crate::findings;
 use crate::message::incident;
 use crate::model::action::{MysqlAction, MysqlKind};
+use crate::model::facts::is_unanswered;
 use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
@@ -27,9 +29,8 @@ use crate::retry;
 /// How long after a promotion a replica that reports a problem may still attach. It retries every second.
 const ATTACH_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Counts successful and missing acknowledgements. While any are missing, `carried_over` holds a copy of the counters,
-/// so that this server's next term continues from them.
-pub(crate) fn count_acks(ctx: &Context<'_>, state: &mut SyncState, carried_over: &mut Option<Counters>) {
+/// Counts successful and missing acknowledgements.
+pub(crate) fn count_acks(ctx: &Context<'_>, state: &mut SyncState, counters: &mut Counters) {
     let Some(topology) = as_lossless_primary(ctx) else {
         return;
     };
@@ -42,27 +43,18 @@ pub(crate) fn count_acks(ctx: &Context<'_>, state: &mut SyncState, carried_over:
         state.promoted_at = None;
     }
 
-    if let Some(earlier) = carried_over.take() {
-        state.degrade = earlier;
-    }
-
     let policy = ctx.view.config.degrade;
     let acks = AckState {
         acknowledged: heartbeat.map(|heartbeat| heartbeat.sent),
         missing: server.unacknowledged,
         were_released: durability.requires_acks() && ctx.detected_bypass().is_some(),
+        is_on: facts.semi_sync.source.is_some_and(|source| source.on),
         executed: &facts.executed,
         report_age: timing::report_age(&ctx.view.snapshot),
     };
     let received = |set: &GtidSet| enough_have_received(ctx, durability, set);
     let is_async = !durability.requires_acks();
-    state.degrade.observe(policy, is_async, acks, received, ctx.now);
-
-    let (failures, _) = state.degrade.consecutive();
-    let acks_are_missing = failures > 0 || server.unacknowledged.is_some();
-    if acks_are_missing && !is_async {
-        *carried_over = Some(state.degrade.clone());
-    }
+    counters.observe(policy, is_async, acks, received, ctx.now);
 }
 
 /// Returns whether enough acknowledging members for the ack count report that they have received `set`.
@@ -75,7 +67,7 @@ fn enough_have_received(ctx: &Context<'_>, durability: &Durability, set: &GtidSe
 
 /// Degrades after too many consecutive missed acknowledgements, or at once if a promotion or a maintenance leaves too
 /// few replicas to acknowledge. Records that before disabling semi-sync.
-pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome> {
+pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState, counters: &mut Counters) -> Option<Outcome> {
     let topology = as_lossless_primary(ctx)?;
     let semi_sync_is_on = ctx.facts()?.semi_sync.source.is_some_and(|source| source.on);
     if !semi_sync_is_on {
@@ -83,42 +75,26 @@ pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcom
     }
 
     if topology.record.durability.requires_acks() {
-        record_degraded_if_needed(ctx, state, topology)
+        record_degraded_if_needed(ctx, state, counters, topology)
     } else {
-        disable_while_degraded(ctx, state, topology)
+        disable_while_degraded(ctx, state, counters, topology)
     }
 }
 
-/// Records `degraded` with an incident. `None` if there is no cause, or the configuration forbids degrading.
+/// Records `degraded` with an incident. `None` if there is no cause that the owner has accepted.
 fn record_degraded_if_needed(
     ctx: &Context<'_>,
     state: &mut SyncState,
+    counters: &mut Counters,
     topology: &Versioned<Topology>,
 ) -> Option<Outcome> {
     let durability = &topology.record.durability;
-    let policy = ctx.view.config.degrade;
-    let times = policy.times?;
-
-    let attachable_after_promotion = state
-        .promoted_at
-        .map(|promoted_at| count_attachable(ctx, &topology.record, promoted_at));
-    let cause = if let Some(running) = attachable_after_promotion
-        && !durability.is_enough(running)
-    {
-        // Semi-sync returns only after the usual number of successes.
-        state.degrade = Counters::default();
-        format!("{running} of {} required replicas can attach", durability.ack_count())
-    } else if let Some(name) = degrades_for(ctx, durability) {
-        format!("{name} is in maintenance")
-    } else if state.degrade.too_many_failures(policy) {
-        format!(
-            "no acknowledgement {times} times in a row ({:.1} s each)",
-            policy.period.as_secs_f64()
-        )
-    } else {
-        return None;
+    let cause = match degrades_for(ctx, durability) {
+        Some(name) => format!("{name} is in maintenance"),
+        None => automatic_cause(ctx, state, counters, &topology.record)?,
     };
 
+    counters.fail(ctx.now);
     state.degraded_over = Some(topology.version);
     let next = durability.degraded_to_async();
     let text = format!(
@@ -132,12 +108,37 @@ fn record_degraded_if_needed(
     Some(record_durability(topology, next, vec![incident_op], text))
 }
 
+/// Returns why `degrade.allow_times` lets the primary degrade now, if it does.
+fn automatic_cause(ctx: &Context<'_>, state: &SyncState, counters: &Counters, topology: &Topology) -> Option<String> {
+    let policy = ctx.view.config.degrade;
+    let times = policy.times?;
+
+    if let Some(promoted_at) = state.promoted_at {
+        let attachable = count_attachable(ctx, topology, promoted_at);
+        if !topology.durability.is_enough(attachable) {
+            let required = topology.durability.ack_count();
+            return Some(format!("{attachable} of {required} required replicas can attach"));
+        }
+    }
+
+    if !counters.too_many_failures(policy) {
+        return None;
+    }
+    let seconds = policy.period.as_secs_f64();
+    Some(format!(
+        "no acknowledgement {times} times in a row ({seconds:.1} s each)"
+    ))
+}
+
 /// Disables semi-sync on a primary that is recorded as degraded. `None` if it stays on so that [`restore`] can proceed.
-fn disable_while_degraded(ctx: &Context<'_>, state: &mut SyncState, topology: &Versioned<Topology>) -> Option<Outcome> {
-    let may_restore = state.degrade.may_restore(ctx.view.config.degrade)
-        && degrades_for(ctx, &topology.record.durability).is_none()
-        && !replicas_are_detached(ctx, &topology.record);
-    if may_restore {
+fn disable_while_degraded(
+    ctx: &Context<'_>,
+    state: &mut SyncState,
+    counters: &Counters,
+    topology: &Versioned<Topology>,
+) -> Option<Outcome> {
+    let is_for_maintenance = degrades_for(ctx, &topology.record.durability).is_some();
+    if !is_for_maintenance && !counters.should_disable(ctx.view.config.degrade) {
         return None;
     }
 
@@ -148,15 +149,6 @@ fn disable_while_degraded(ctx: &Context<'_>, state: &mut SyncState, topology: &V
     let text = "degraded: disabling semi-sync";
     let action = MysqlAction::AwaitAcknowledgements { count: 0 };
     Some(Outcome::wait(Role::Primary, Reason::Degraded, text).mysql(action))
-}
-
-/// Returns whether no replica can acknowledge until it has been cloned. A clone needs commits to finish.
-fn replicas_are_detached(ctx: &Context<'_>, topology: &Topology) -> bool {
-    !topology.detached.is_empty()
-        && topology
-            .members
-            .keys()
-            .all(|name| name == ctx.me() || topology.is_detached(name))
 }
 
 /// Counts the other members that may still attach and acknowledge after a promotion. A member without an agent cannot,
@@ -184,7 +176,8 @@ fn may_attach(ctx: &Context<'_>, topology: &Topology, agent: &AgentRecord, promo
     !has_problem || has_time_to_retry
 }
 
-/// Returns whether a member cannot connect to our server, according to its channel or else to its last trial login.
+/// Returns whether our server has turned a member away, according to its channel or else to its last trial login. An
+/// attempt without an answer, such as a timeout, may succeed next time.
 fn is_refused(ctx: &Context<'_>, agent: &AgentRecord, server: &ServerRecord) -> bool {
     if let Some(source) = &server.source
         && source.address == ctx.view.config.address
@@ -192,7 +185,7 @@ fn is_refused(ctx: &Context<'_>, agent: &AgentRecord, server: &ServerRecord) -> 
         if source.io_running {
             return false;
         }
-        if source.error.is_some() {
+        if source.error.as_deref().is_some_and(|error| !is_unanswered(error)) {
             return true;
         }
     }
@@ -298,7 +291,12 @@ pub(crate) fn enforce(ctx: &Context<'_>, unmanaged: &Tracker) -> Option<Outcome>
 }
 
 /// Enables semi-sync once enough members acknowledge. Clears `degraded` after a later heartbeat is acknowledged.
-pub(crate) fn restore(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &Tracker) -> Option<Outcome> {
+pub(crate) fn restore(
+    ctx: &Context<'_>,
+    state: &mut SyncState,
+    counters: &Counters,
+    unmanaged: &Tracker,
+) -> Option<Outcome> {
     let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
     if !durability.degraded || settings::is_leaving_lossless(ctx, durability) {
@@ -308,7 +306,7 @@ pub(crate) fn restore(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &Trac
     let enough_acknowledge = durability.is_enough(acknowledging_members(ctx, durability).count());
     let degrades_for_maintenance = degrades_for(ctx, durability).is_some();
     // After a bypass, semi-sync is on already, and the replicas were not at fault.
-    let may_restore = durability.requires_acks() || state.degrade.may_restore(ctx.view.config.degrade);
+    let may_restore = durability.requires_acks() || counters.may_restore(ctx.view.config.degrade);
     if !enough_acknowledge || degrades_for_maintenance || !may_restore {
         state.ack_count_change = None;
         return None;
@@ -334,6 +332,23 @@ pub(crate) fn restore(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &Trac
     };
     let text = "semi-sync is working; no longer degraded".to_owned();
     Some(record_durability(topology, next, Vec::new(), text).urgent())
+}
+
+/// Says why commits wait and how to go on, if too few replicas acknowledge them.
+pub(crate) fn describe_wait(ctx: &Context<'_>) -> Option<Message> {
+    let durability = &as_lossless_primary(ctx)?.record.durability;
+    if ctx.view.server.unacknowledged.is_none() || !durability.requires_acks() {
+        return None;
+    }
+
+    let required = durability.ack_count();
+    let count = acknowledging_members(ctx, durability).count();
+    let problem = if durability.is_enough(count) {
+        "the replicas seem to be connected, but the commit has not reached enough of them".to_owned()
+    } else {
+        format!("commits wait until enough replicas are back ({count} of {required} can acknowledge)")
+    };
+    Some(Message::new(problem).with_hint(findings::DEGRADE_HINT))
 }
 
 /// Describes why this primary is degraded, if it is.

@@ -20,7 +20,6 @@
 //!   delay restoring semi-sync.
 
 use super::ack_count;
-use super::counters::Counters;
 use super::members::{
     acknowledged_since, acknowledging_members, as_lossless_primary, as_writable_primary, record_durability,
     replica_record,
@@ -111,7 +110,6 @@ pub(crate) fn change_mode(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &
 
 /// Records `lossless`, at first as degraded, with all replicas in the sync set except the non-sync ones.
 fn enter_lossless(ctx: &Context<'_>, state: &mut SyncState, topology: &Versioned<Topology>) -> Outcome {
-    state.degrade = Counters::never_failed();
     state.ack_count_change = None;
 
     let durability = &topology.record.durability;

@@ -2,17 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use super::counters::Counters;
 use crate::model::gtid::GtidSet;
 use crate::model::time::Moment;
 
 /// The primary's progress in maintaining the sync set. It lasts for one term. Losing it only restarts the waits.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct SyncState {
-    /// Counts of successful and missing acknowledgements.
-    pub(crate) degrade: Counters,
     /// When this server's promotion was published. Cleared once a heartbeat has returned.
     pub(super) promoted_at: Option<Moment>,
+    pub(super) deadlock: Option<Deadlock>,
     /// The state of the marker commit for each acknowledging sync set member.
     pub(super) markers: BTreeMap<String, Marker>,
     /// When each unreliable sync set member was first seen as such.
@@ -33,14 +31,22 @@ pub(crate) struct SyncState {
 }
 
 impl SyncState {
-    /// Returns the state at the start of a term, in which no acknowledgement has been missed yet.
-    pub(crate) fn new_term(promoted_at: Option<Moment>) -> Self {
+    /// Returns the state of a server whose promotion was published `at` this time.
+    pub(crate) fn promoted(at: Moment) -> Self {
         Self {
-            degrade: Counters::never_failed(),
-            promoted_at,
+            promoted_at: Some(at),
             ..Self::default()
         }
     }
+}
+
+/// A wait of commits although enough replicas are back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Deadlock {
+    /// When it began, or when a replica last turned out to be unreachable.
+    pub(super) since: Moment,
+    /// How often that has happened. The replicas are checked in turn.
+    pub(super) failed_checks: usize,
 }
 
 /// A commit that makes a sync set member acknowledge what it received before it enabled semi-sync

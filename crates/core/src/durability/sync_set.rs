@@ -43,6 +43,7 @@
 //!   probe checks for that. The cluster is recorded as degraded, which prevents automatic promotion
 //!   ([`super::bypass`]).
 
+use super::counters::Counters;
 use super::members::{
     acknowledged_since, acknowledging_members, as_lossless_leader, as_lossless_primary, is_acknowledging,
     maintenance_allows_degrading, record_durability, replica_record,
@@ -65,12 +66,12 @@ use crate::retry;
 /// Marks a member as `retiring` if enough others remain, and unmarks it if it recovers. A member retires if it has not
 /// acknowledged for a lease TTL, lacks filtered data, is non-sync, or is in our zone
 /// ([`crate::durability::zones`]).
-pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome> {
+pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState, acks: &Counters) -> Option<Outcome> {
     let topology = as_lossless_leader(ctx)?;
     let durability = &topology.record.durability;
     let snapshot = &ctx.view.snapshot;
     let (_, lease_ttl) = ctx.connected()?;
-    let enough_in_other_zones = zones::enough_in_other_zones(ctx, &state.degrade);
+    let enough_in_other_zones = zones::enough_in_other_zones(ctx, acks);
 
     // A member may return even while the cluster is degraded, because restoring semi-sync needs it.
     for name in &durability.retiring {

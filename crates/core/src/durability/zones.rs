@@ -34,8 +34,7 @@ pub(crate) fn enough_in_other_zones(ctx: &Context<'_>, counters: &Counters) -> b
 
     // Members needed for a higher ack count must join before it can be raised.
     let ack_count = durability.ack_count().max(ctx.view.config.sync_replicas);
-    let (failures, _) = counters.consecutive();
-    failures == 0 && u32::try_from(remote).is_ok_and(|remote| remote >= ack_count)
+    counters.failures() == 0 && u32::try_from(remote).is_ok_and(|remote| remote >= ack_count)
 }
 
 /// Returns true if `enough_remote` has held for longer than `session_timeout`. Tracks in `since` when it began to hold.

@@ -229,6 +229,16 @@ pub(crate) fn is_purge_error(error: &str) -> bool {
     error.contains("error 1236") && error.contains("purged")
 }
 
+/// Returns whether an IO thread's error is a denied login, or the source's refusal to send its binary log.
+pub(crate) fn is_denial(error: &str) -> bool {
+    error.contains("Access denied") || error.contains("error 1236")
+}
+
+/// Returns whether an IO thread's error only says that the source did not answer (errors 2003 and 2013).
+pub(crate) fn is_unanswered(error: &str) -> bool {
+    error.contains("Can't connect") || error.contains("Lost connection")
+}
+
 /// What the IO thread does ("Replication I/O (Receiver) Thread States" in the manual).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum IoState {

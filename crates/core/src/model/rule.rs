@@ -109,6 +109,10 @@ rules! {
     RecordHistory,
     /// Primary with a leftover vote: withdraw it.
     WithdrawWinningVote,
+    /// Primary, its waiting commits keep the replicas out: release them unanswered.
+    BreakDeadlock,
+    /// The last writer has shut down: record what it had logged.
+    RecordShutdown,
     /// Primary: readmit an evicted member.
     Readmit,
     /// Primary: apply a change of `failover.durability`.

@@ -1,5 +1,5 @@
 //! What clients get from a server: a new login, and a commit in reasonable time
-//! (`docs/reference/failure-modes.md#what-clients-get`). This is only reported, and moves no role.
+//! (`docs/reference/failure-modes.md#what-clients-get`). This moves no role.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -49,6 +49,11 @@ impl<const SAMPLES: usize> Window<SAMPLES> {
             Self::BAD_TO_BEGIN
         };
         self.is_bad = bad >= threshold;
+    }
+
+    /// Returns whether the latest sample was bad.
+    pub(crate) fn is_latest_bad(&self) -> bool {
+        self.samples.front() == Some(&true)
     }
 
     /// Returns whether enough of the recent samples were bad to report a fault.

@@ -51,7 +51,7 @@ pub(super) fn failover_from(ctx: &Context<'_>, topology: &Topology, primary: &st
         return Readiness::Paused;
     }
     let is_degraded = topology.durability.degraded || ctx.detected_bypass().is_some();
-    if topology.is_lossless() && (is_degraded || topology.durability.sync.is_empty()) {
+    if topology.is_lossless() && is_degraded {
         return Readiness::Degraded;
     }
     if unmanaged_on_primary(&ctx.view.snapshot).is_some_and(|report| !report.protected) {
@@ -206,7 +206,10 @@ fn commit_obstacle(ctx: &Context<'_>, topology: &Topology, candidate: &AgentReco
     let replicas = rehearsals::future_replicas(snapshot, name).len();
     if topology.is_lossless() && candidate.never_degrades && !topology.durability.is_enough(replicas) {
         let count = topology.durability.ack_count();
-        let why = format!("{name} would have {replicas} of {count} required replicas, and degrade.allow_times is 0");
+        let why = format!(
+            "{name} would be promoted with {replicas} of {count} required replicas, so its commits would wait until \
+             one is back or you run 'mysql-ha-agent degrade'"
+        );
         return Some(MissingProof::new(Readiness::WouldBlock, why));
     }
     None

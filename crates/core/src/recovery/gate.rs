@@ -340,6 +340,7 @@ fn describe_obstacle(obstacle: &Obstacle) -> Message {
         Obstacle::CommitsBlocked => {
             Message::new("commits on the donor do not finish, and the clone would wait for them")
                 .with_hint("run 'mysql-ha-agent status' to see what blocks them")
+                .with_hint("if they wait for a replica, 'mysql-ha-agent degrade' lets the primary go on alone")
         }
         Obstacle::UnloggedSessions(ids) => {
             let ids = list(ids);

@@ -288,7 +288,13 @@ pub fn cluster_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<
         "commits need {} semi-sync acknowledgement(s), but only {others} other replica(s) acknowledge",
         topology.durability.ack_count()
     );
-    Some(Message::new(problem).with_hint("add or repair another replica first"))
+    let alone = "or let the primary go on alone: run 'mysql-ha-agent maintenance on --allow-degraded' before the clone, \
+                 and 'maintenance off' after it";
+    Some(
+        Message::new(problem)
+            .with_hint("add or repair another replica first")
+            .with_hint(alone),
+    )
 }
 
 /// Counts the sync set members, other than `me`, that report that they acknowledge.

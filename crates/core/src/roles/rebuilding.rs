@@ -22,7 +22,7 @@ use crate::verification::{self, CompletedClone};
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the gate may refuse a retry before an intact server returns to service. After the loss of a donor, commits
-/// can be blocked until the primary degrades.
+/// can be blocked until a replica acknowledges or the primary degrades.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// The role of a server whose data a clone is replacing. It neither votes nor replicates.

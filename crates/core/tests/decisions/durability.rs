@@ -298,10 +298,10 @@ fn sync_set(case: Add<'_>) {
         degraded().with(source_off),
     );
     case(
-        Rule::SteadyPrimary,
+        Rule::RestoreSemiSync,
         "degraded",
-        "",
-        "the same after a restart of our agent: successes are counted first",
+        "AwaitAcknowledgements",
+        "the same after a restart of our agent",
         degraded().with(source_off).with(World::restart_agent),
     );
     case(
@@ -417,15 +417,19 @@ fn sync_set(case: Add<'_>) {
             })
         },
     );
-    // Without `allow_times`, the restore needs no successes first.
+    // The replicas return, and fail again just after the restore was sent.
     let restore_sent = |w: &mut World| {
-        let times = w.view.config.degrade.times.take();
-        w.assert_step(&["AwaitAcknowledgements"]);
+        w.view.server.unacknowledged = None;
+        while w.step().rule != Rule::RestoreSemiSync {
+            w.wait(Duration::from_secs(1));
+            assert!(w.now < NOW + Duration::from_secs(30), "not restored");
+        }
         w.succeeded(MysqlKind::AwaitAcknowledgements, w.now);
         w.wait(Duration::from_millis(1));
         w.view.server.heartbeat = Some(beat_at(w.now + Duration::from_millis(1)));
-        w.assert_step(&["Members"]);
-        w.view.config.degrade.times = times;
+        assert!(names(&w.step()).contains(&"Members".to_owned()));
+        w.agent("db2").acknowledging = false;
+        w.agent("db3").acknowledging = false;
     };
     case(
         Rule::Degrade,
@@ -446,7 +450,11 @@ fn sync_set(case: Add<'_>) {
         "primary",
         "Members",
         "degraded before the agent restarted: its pending actions are unknown",
-        degraded_since().with(World::restart_agent),
+        degraded_since().with(World::restart_agent).with(|w| {
+            w.step();
+            w.succeeded(MysqlKind::CommitMarker, w.now);
+            w.wait(Duration::from_secs(2));
+        }),
     );
     case(Rule::SteadyPrimary, "primary", "", "degrade.allow_times 0: blocks", {
         unacknowledged(2).with(|w| {
@@ -1211,6 +1219,16 @@ fn replicas_get_time_to_attach_to_a_reelected_primary() {
     }
     world.step();
     assert_ne!(world.step().rule, Rule::Degrade);
+
+    let mut timed_out = world.clone();
+    for name in ["db2", "db3"] {
+        let error = "Can't connect to MySQL server on 'db1:3306' (110)";
+        timed_out.agent(name).source.as_mut().unwrap().error = Some(error.into());
+    }
+    assert_ne!(
+        timed_out.step_at(NOW + Duration::from_secs(2), |_| {}).rule,
+        Rule::Degrade
+    );
     assert_eq!(world.step_at(NOW + Duration::from_secs(2), |_| {}).rule, Rule::Degrade);
 }
 

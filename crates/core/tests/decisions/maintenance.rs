@@ -231,12 +231,8 @@ fn maintenance_is_refused_if_the_others_could_not_commit_or_fail_over() {
             false,
             "degraded",
         );
-        refuses(
-            primary().with(|w| record(w, "db3").never_degrades = true),
-            name,
-            true,
-            "allow_times is 0",
-        );
+        let never_degrades = primary().with(|w| record(w, "db3").never_degrades = true);
+        assert_eq!(refusal(never_degrades, name, true), None);
         let no_candidate = || primary().with(|w| record(w, "db3").priority = 0);
         refuses(no_candidate(), name, true, "no replica would be eligible");
         assert_eq!(refusal(no_candidate(), name, false), None);

@@ -239,6 +239,12 @@ impl World {
                 }
                 Done::Yes
             }
+            MysqlAction::ReleaseCommits { count } => {
+                // Their clients are disconnected, so none is acknowledged.
+                self.servers[i].wait_for(0);
+                self.servers[i].wait_for(*count);
+                Done::Yes
+            }
             MysqlAction::PersistReadOnly => {
                 self.servers[i].persisted_read_only = true;
                 Done::Yes

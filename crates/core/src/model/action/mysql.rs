@@ -153,6 +153,12 @@ pub enum MysqlAction {
         /// The ack count, above 0.
         count: u32,
     },
+    /// Disconnect all clients, and let their commits finish without acknowledgements. No new write begins until
+    /// commits wait again (`docs/internals/hazards.md#47-deadlocked-commits`).
+    ReleaseCommits {
+        /// The ack count afterwards, above 0.
+        count: u32,
+    },
     /// Install the missing semi-sync plugins, without enabling them. mysqld then loads them at every start.
     LoadSemiSync {
         /// Briefly clear a replica's `super_read_only`, which forbids the installation. `read_only` stays on.
@@ -363,6 +369,7 @@ impl MysqlKind {
             Self::Acknowledge => "configure replica semi-sync",
             Self::AwaitAcknowledgements => "configure source semi-sync",
             Self::ResetSemiSync => "reset source semi-sync",
+            Self::ReleaseCommits => "release deadlocked commits",
             Self::LoadSemiSync => "install semi-sync plugins",
             Self::CommitMarker => "commit marker",
             Self::RemoveSource => "remove replication source",

@@ -11,7 +11,7 @@ use crate::findings;
 use crate::model::message::Message;
 use crate::model::platform::{Platform, Remedy};
 use crate::model::reason::Reason;
-use crate::model::records::{AgentRecord, MemberState, Mode, Topology};
+use crate::model::records::{AgentRecord, Bypass, MemberState, Mode, Topology};
 use crate::model::snapshot::{ClusterSnapshot, Node};
 use crate::reads::Staleness;
 use crate::setup;
@@ -98,17 +98,17 @@ pub(crate) fn topology_problem(topology: &Topology) -> Option<Message> {
 
     if let Some(bypass) = topology.durability.bypass {
         let problem = format!("durability is degraded, and automatic failover is disabled: {bypass}");
-        return Some(Message::new(problem).with_hint(
+        let hint = if bypass == Bypass::BrokenHistory {
+            "run 'mysql-ha-agent degrade', and then 'mysql-ha-agent rejoin --clone' on each replica"
+        } else {
             "the agent makes commits wait again, and this ends when enough replicas acknowledge; if it lasts although \
-             they are healthy, switch over with 'mysql-ha-agent promote'",
-        ));
+             they are healthy, switch over with 'mysql-ha-agent promote'"
+        };
+        return Some(Message::new(problem).with_hint(hint));
     }
 
     let problem = "durability is degraded: commits do not wait for replicas, and automatic failover is disabled";
-    Some(Message::new(problem).with_hint(
-        "semi-sync resumes once enough replicas have been healthy for degrade.check_period × degrade.allow_times \
-         (20 s by default)",
-    ))
+    Some(Message::new(problem).with_hint("semi-sync resumes once enough replicas are back, and out of maintenance"))
 }
 
 /// Explains why an election needs the last primary, if semi-sync was bypassed there.

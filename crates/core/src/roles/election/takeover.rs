@@ -263,8 +263,12 @@ fn would_election_succeed(ctx: &Context<'_>, local: &LocalState) -> bool {
     let in_cooldown = false;
     let readiness = readiness::failover(ctx, in_cooldown);
 
-    // `Unproven` is enough, because the failure itself takes evidence away, such as a working channel.
-    matches!(readiness, Readiness::Ready | Readiness::Unproven)
+    // `Unproven` is enough, because the failure itself takes evidence away, such as a working channel. A winner
+    // without replicas commits as soon as one is back.
+    matches!(
+        readiness,
+        Readiness::Ready | Readiness::Unproven | Readiness::WouldBlock
+    )
 }
 
 /// Returns whether the lease's holder was deposed. It is unreachable, so the election neither waits for it nor tries to

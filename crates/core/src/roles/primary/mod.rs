@@ -8,12 +8,13 @@ mod steady;
 pub(crate) mod step_down;
 mod writes;
 
+use self::steady::Upkeep;
 use crate::context::{Context, Term};
 use crate::decision::{Ruling, try_rule};
+use crate::durability::counters::Counters;
 use crate::durability::eviction::{self, Evictions};
 use crate::durability::state::SyncState;
-use crate::durability::unmanaged::{self, Tracker};
-use crate::durability::{history, semi_sync, settings, sync_set};
+use crate::durability::{deadlock, history, semi_sync, settings, sync_set, unmanaged};
 use crate::flow_control::FlowControl;
 use crate::local_state::LocalState;
 use crate::model::rule::Rule;
@@ -31,10 +32,10 @@ pub(crate) struct Primary {
 }
 
 impl Primary {
-    /// Returns the state of a primary that has just been adopted or promoted. No acknowledgement has been missed yet.
-    pub(crate) fn new_term(promoted_at: Option<Moment>) -> Self {
+    /// Returns the state of a server whose promotion was published `at` this time.
+    pub(crate) fn promoted(at: Moment) -> Self {
         Self {
-            sync: SyncState::new_term(promoted_at),
+            sync: SyncState::promoted(at),
             ..Self::default()
         }
     }
@@ -65,7 +66,7 @@ impl Primary {
         }
         try_rule!(
             Rule::Detach,
-            history::on_primary(ctx, &mut local.history, &mut self.sync)
+            history::on_primary(ctx, &mut local.history, &mut self.sync, &mut local.acks)
         );
 
         if let Some(mut ruling) = switchover::step(ctx, &mut local.switchover) {
@@ -83,11 +84,11 @@ impl Primary {
         let mut plan = Plan::new(ctx, lead);
         plan.add(Rule::WithdrawWinningVote, steady::withdraw_vote(ctx));
 
-        semi_sync::count_acks(ctx, &mut self.sync, &mut local.missed_acks);
-        self.keep_commits_durable(ctx, &mut local.unmanaged, &mut plan);
-        self.maintain_sync_set(ctx, &mut plan);
+        semi_sync::count_acks(ctx, &mut self.sync, &mut local.acks);
+        self.keep_commits_durable(ctx, local, &mut plan);
+        self.maintain_sync_set(ctx, &local.acks, &mut plan);
 
-        steady::maintain_records(ctx, local, term, Some(&self.sync), &mut plan);
+        steady::maintain_records(ctx, local, term, Upkeep::Membership, &mut plan);
         steady::maintain_server(ctx, local, term.topology, &mut plan);
         old_primary::retry_fence(ctx, local, &mut plan);
         plan.mysql(eviction::end_login_delays(ctx));
@@ -95,25 +96,31 @@ impl Primary {
     }
 
     /// Keeps semi-sync as `topology` records it, and releases commits that are blocked.
-    fn keep_commits_durable(&mut self, ctx: &Context<'_>, tracker: &mut Tracker, plan: &mut Plan<'_>) {
+    fn keep_commits_durable(&mut self, ctx: &Context<'_>, local: &mut LocalState, plan: &mut Plan<'_>) {
         let sync = &mut self.sync;
+        let acks = &mut local.acks;
+        let tracker = &mut local.unmanaged;
+
+        // First, because an action that the deadlock blocks would keep the executor.
+        plan.add(Rule::BreakDeadlock, deadlock::resolve(ctx, sync, tracker));
         plan.add(Rule::Readmit, eviction::readmit(ctx));
         plan.add(Rule::ChangeDurability, settings::change_mode(ctx, sync, tracker));
         plan.add(Rule::ChangeAckCount, settings::change_ack_count(ctx, sync, tracker));
-        plan.add(Rule::Degrade, semi_sync::degrade(ctx, sync));
+        plan.add(Rule::Degrade, semi_sync::degrade(ctx, sync, acks));
         plan.add(Rule::DisconnectUnmanaged, unmanaged::disconnect_stalled(ctx, tracker));
         plan.add(Rule::WriteMarker, semi_sync::write_marker(ctx, sync));
         plan.add(Rule::EnforceSemiSync, semi_sync::enforce(ctx, tracker));
-        plan.add(Rule::RestoreSemiSync, semi_sync::restore(ctx, sync, tracker));
+        plan.add(Rule::RestoreSemiSync, semi_sync::restore(ctx, sync, acks, tracker));
 
+        plan.report(semi_sync::describe_wait(ctx));
         plan.report(semi_sync::describe(ctx));
         plan.report(settings::describe(ctx));
     }
 
     /// Removes members that no longer acknowledge from the sync set, and records what elections need about the rest.
-    fn maintain_sync_set(&mut self, ctx: &Context<'_>, plan: &mut Plan<'_>) {
+    fn maintain_sync_set(&mut self, ctx: &Context<'_>, acks: &Counters, plan: &mut Plan<'_>) {
         let Self { sync, evictions, .. } = self;
-        plan.add(Rule::RetireMember, sync_set::retire(ctx, sync));
+        plan.add(Rule::RetireMember, sync_set::retire(ctx, sync, acks));
         plan.add(Rule::RemoveRetiredMember, sync_set::remove(ctx, sync));
         plan.add(Rule::RecordIncarnation, sync_set::record_incarnation(ctx, sync));
 
@@ -132,7 +139,7 @@ pub(crate) fn beside_promotion(ctx: &Context<'_>, local: &mut LocalState, term: 
 
     let mut plan = Plan::new(ctx, ruling);
     plan.add(Rule::WithdrawWinningVote, steady::withdraw_vote(ctx));
-    steady::maintain_records(ctx, local, term, None, &mut plan);
+    steady::maintain_records(ctx, local, term, Upkeep::Reads, &mut plan);
     old_primary::retry_fence(ctx, local, &mut plan);
     plan.beside_procedure()
 }

@@ -38,10 +38,10 @@ pub(super) fn step(
     let mut plan = Plan::new(ctx, lead);
     plan.add(Rule::WithdrawWinningVote, steady::withdraw_vote(ctx));
     plan.add(Rule::FollowSource, upstream::follow(ctx, link));
-    plan.add(Rule::RetireMember, sync_set::retire(ctx, sync));
+    plan.add(Rule::RetireMember, sync_set::retire(ctx, sync, &local.acks));
     plan.add(Rule::RemoveRetiredMember, sync_set::remove(ctx, sync));
     plan.add(Rule::RecordAccounts, eviction::record_accounts(ctx));
-    steady::maintain_records(ctx, local, term, Some(sync), &mut plan);
+    steady::maintain_records(ctx, local, term, steady::Upkeep::Membership, &mut plan);
     maintain_server(ctx, local, link, &mut plan);
 
     // A site switchover can follow a failover whose old primary is still suspended.

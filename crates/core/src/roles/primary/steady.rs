@@ -6,7 +6,6 @@ use super::{old_primary, writes};
 use crate::admin::maintenance;
 use crate::context::{Context, Term};
 use crate::decision::Outcome;
-use crate::durability::state::SyncState;
 use crate::durability::{history, plugins, semi_sync, zones};
 use crate::eligibility::policy;
 use crate::local_state::LocalState;
@@ -147,7 +146,7 @@ fn has_leftover_channel(ctx: &Context<'_>, topology: &Topology, facts: &ServerFa
     let is_settled = !ctx.attempts(MysqlKind::EnableWrites).returned_within(KEEP_CHANNEL_FOR);
     let is_from_member = topology.members.values().any(|member| member.address == channel.source);
     if is_from_member {
-        // Without a replica, the executor must stay free for degrading.
+        // Without a replica, the executor must stay free to end the wait.
         let has_replica = !facts.replicas.is_empty();
         let commits_are_waiting = ctx.view.server.unacknowledged.is_some();
         return has_replica || (is_settled && !commits_are_waiting);
@@ -178,20 +177,28 @@ fn expire_pause(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
     Some(Outcome::wait(Role::Primary, Reason::Primary, text).write(Purpose::Progress, ops))
 }
 
-/// Ends expired pauses and maintenances, and keeps the members in `topology` up to date. `sync` is `None` during a
-/// promotion.
+/// What the holder of the lease may change about the members.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Upkeep {
+    /// Only which of them serve reads, as during a promotion.
+    Reads,
+    /// Everything.
+    Membership,
+}
+
+/// Ends expired pauses and maintenances, and keeps the members in `topology` up to date.
 pub(super) fn maintain_records(
     ctx: &Context<'_>,
     local: &mut LocalState,
     term: Term<'_>,
-    sync: Option<&SyncState>,
+    upkeep: Upkeep,
     plan: &mut Plan<'_>,
 ) {
     plan.add(Rule::ExpirePause, expire_pause(ctx, local));
     plan.add(Rule::EndMaintenance, maintenance::end(ctx, Role::Primary));
 
     let current = &term.topology.record;
-    if let Some(next) = next_topology(ctx, local, current, sync) {
+    if let Some(next) = next_topology(ctx, local, current, upkeep) {
         let mut ops = check_new_members(ctx, current, &next);
         ops.push(Op::set_topology(next, term.topology.version));
         plan.act(Action::Write(Write {
@@ -203,24 +210,18 @@ pub(super) fn maintain_records(
 
 /// Returns `current` with the first update that is due, or `None` if there is none. Only a writable primary or a
 /// standby leader changes the membership. Any other holder of the lease only updates which members are readable.
-fn next_topology(
-    ctx: &Context<'_>,
-    local: &mut LocalState,
-    current: &Topology,
-    sync: Option<&SyncState>,
-) -> Option<Topology> {
+fn next_topology(ctx: &Context<'_>, local: &mut LocalState, current: &Topology, upkeep: Upkeep) -> Option<Topology> {
     if !ctx.leased() {
         return None;
     }
 
     let unreported = &mut local.unreported_since;
     let is_serving = ctx.healthy() && ctx.serves() && writes::is_published(ctx, current);
-    let sync = match sync {
-        Some(sync) if is_serving => sync,
-        _ => return topology::read_states_changed(current, ctx, unreported),
-    };
+    if upkeep == Upkeep::Reads || !is_serving {
+        return topology::read_states_changed(current, ctx, unreported);
+    }
 
-    let enough_remote = zones::enough_in_other_zones(ctx, &sync.degrade);
+    let enough_remote = zones::enough_in_other_zones(ctx, &local.acks);
     let holds_clients = local.switchover.holds_clients();
     if let Some(next) = topology::members_changed(current, ctx, unreported, enough_remote, holds_clients) {
         return Some(next);

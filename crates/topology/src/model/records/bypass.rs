@@ -16,6 +16,12 @@ pub enum Bypass {
     LowAckCount,
     /// The primary began a binary log whose name does not sort after the previous one.
     LogOrder,
+    /// The agent has released commits that kept the replicas from attaching.
+    Deadlock,
+    /// The primary has shut down without enough replicas, and its binary log is unreadable.
+    Shutdown,
+    /// The primary's GTID history no longer matches that of any replica.
+    BrokenHistory,
     /// A code written by a newer version.
     #[serde(other)]
     Unknown,
@@ -23,7 +29,21 @@ pub enum Bypass {
 
 impl Bypass {
     /// The kinds of evidence that this version detects.
-    pub const ALL: [Self; 4] = [Self::NoWait, Self::SwitchedOff, Self::LowAckCount, Self::LogOrder];
+    pub const ALL: [Self; 7] = [
+        Self::NoWait,
+        Self::SwitchedOff,
+        Self::LowAckCount,
+        Self::LogOrder,
+        Self::Deadlock,
+        Self::Shutdown,
+        Self::BrokenHistory,
+    ];
+
+    /// Returns whether the primary's probes find this, as opposed to a rule that records it.
+    #[must_use]
+    pub fn is_probed(self) -> bool {
+        !matches!(self, Self::Deadlock | Self::Shutdown | Self::BrokenHistory)
+    }
 
     /// Returns the code used in records, logs and metrics.
     #[must_use]
@@ -33,6 +53,9 @@ impl Bypass {
             Self::SwitchedOff => "switched_off",
             Self::LowAckCount => "low_ack_count",
             Self::LogOrder => "log_order",
+            Self::Deadlock => "deadlock",
+            Self::Shutdown => "shutdown",
+            Self::BrokenHistory => "broken_history",
             Self::Unknown => "unknown",
         }
     }
@@ -48,6 +71,12 @@ impl fmt::Display for Bypass {
                 "the primary began a binary log whose name does not sort after the previous one, so its commits may \
                  not have waited for a replica"
             }
+            Self::Deadlock => {
+                "waiting commits kept the replicas from attaching, so the agent disconnected the clients and let those \
+                 commits finish"
+            }
+            Self::Shutdown => "the primary shut down without enough replicas, which confirms the commits that wait",
+            Self::BrokenHistory => "no replica has the primary's data until one is cloned",
             Self::Unknown => "the primary's commits may not have waited for a replica",
         })
     }
