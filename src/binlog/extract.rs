@@ -1,4 +1,5 @@
-//! Locates transactions in a binlog and reports how the file began and ended. Used to save errant transactions.
+//! Locates transactions in a binlog and reports how the file began and ended. Used to save errant transactions, and
+//! after a shutdown.
 //!
 //! Unlike [`super::tail`], this does not need to understand a transaction, which is copied verbatim. It only identifies
 //! agent heartbeats.
@@ -28,8 +29,6 @@ pub struct Extent {
     pub at: u64,
     pub end: u64,
     pub gtid: GtidSet,
-    /// Whether the caller requested it.
-    pub wanted: bool,
     /// Whether it contains only an agent heartbeat.
     pub heartbeat: bool,
 }
@@ -85,23 +84,59 @@ pub fn read(
         closed: false,
         truncated: false,
     };
+    let closed = for_each_transaction(&mut events, schema, |transaction| match transaction {
+        Some(extent) => result.push(extent, wanted, max_count),
+        // An anonymous transaction cannot be wanted, so it breaks the suffix.
+        None => result.suffix = GtidSet::new(),
+    })?;
+    Ok(ScanResult { closed, ..result })
+}
+
+/// Returns the GTIDs of this file and the earlier ones, without the heartbeats at its end.
+///
+/// # Errors
+/// The file cannot be read or parsed.
+pub fn up_to_last_write(file: impl Read, length: u64, schema: &str) -> Result<GtidSet, BinlogError> {
+    let mut events = Events::open(file, length)?;
+    let mut all = parse_preamble(&mut events)?.previous;
+    let mut last_heartbeats = GtidSet::new();
+
+    for_each_transaction(&mut events, schema, |transaction| {
+        let Some(extent) = transaction else { return };
+        all = all.union(&extent.gtid);
+        last_heartbeats = if extent.heartbeat {
+            last_heartbeats.union(&extent.gtid)
+        } else {
+            GtidSet::new()
+        };
+    })?;
+    Ok(all.subtract(&last_heartbeats))
+}
+
+/// Calls `visit` with each remaining transaction, or with `None` for an anonymous one. Returns whether the file was
+/// closed.
+fn for_each_transaction(
+    events: &mut Events<impl Read>,
+    schema: &str,
+    mut visit: impl FnMut(Option<Extent>),
+) -> Result<bool, BinlogError> {
     let mut current: Option<OpenTransaction> = None;
+    let mut closed = false;
 
     while let Some(event) = events.read_next()? {
-        result.closed = matches!(event.kind, kind::STOP | kind::ROTATE);
+        closed = matches!(event.kind, kind::STOP | kind::ROTATE);
 
         // A transaction extends to the start of the next one, or to the event that closes the file.
         let starts_transaction = matches!(event.kind, kind::GTID | kind::GTID_TAGGED | kind::ANONYMOUS_GTID);
-        if (result.closed || starts_transaction)
+        if (closed || starts_transaction)
             && let Some(finished) = current.take()
         {
-            result.push(finished.extent, max_count);
+            visit(Some(finished.extent));
         }
 
         match event.kind {
-            kind::GTID | kind::GTID_TAGGED => current = Some(OpenTransaction::begin(&event, wanted, schema)?),
-            // An anonymous transaction cannot be wanted, so it breaks the suffix.
-            kind::ANONYMOUS_GTID => result.suffix = GtidSet::new(),
+            kind::GTID | kind::GTID_TAGGED => current = Some(OpenTransaction::begin(&event, schema)?),
+            kind::ANONYMOUS_GTID => visit(None),
             _ => {
                 if let Some(transaction) = &mut current {
                     transaction.append(&event, schema);
@@ -111,9 +146,9 @@ pub fn read(
     }
 
     if let Some(last) = current {
-        result.push(last.extent, max_count);
+        visit(Some(last.extent));
     }
-    Ok(result)
+    Ok(closed)
 }
 
 /// The transaction that the scan is reading.
@@ -124,12 +159,11 @@ struct OpenTransaction {
 
 impl OpenTransaction {
     /// Starts a transaction at its GTID event. `schema` is the heartbeat schema.
-    fn begin(event: &Event, wanted: &GtidSet, schema: &str) -> Result<Self, BinlogError> {
+    fn begin(event: &Event, schema: &str) -> Result<Self, BinlogError> {
         let gtid = origin::parse_gtid(event).ok_or(event.malformed("invalid GTID"))?;
         let extent = Extent {
             at: event.at,
             end: event.end(),
-            wanted: wanted.contains(&gtid),
             gtid,
             heartbeat: false,
         };
@@ -151,8 +185,8 @@ impl OpenTransaction {
 impl ScanResult {
     /// Records a transaction. A wanted one extends the suffix and is listed, up to `max_count`. Any other resets the
     /// suffix.
-    fn push(&mut self, extent: Extent, max_count: usize) {
-        if !extent.wanted {
+    fn push(&mut self, extent: Extent, wanted: &GtidSet, max_count: usize) {
+        if !wanted.contains(&extent.gtid) {
             self.suffix = GtidSet::new();
             return;
         }

@@ -10,5 +10,6 @@ mod log_index;
 pub(crate) mod no_ops;
 pub(crate) mod rehearsal;
 pub(crate) mod remote;
+mod shutdown_log;
 pub(crate) mod suspicions;
 pub(crate) mod watcher;

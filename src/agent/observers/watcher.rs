@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{info, warn};
 
-use super::log_index;
+use super::{log_index, shutdown_log};
 use crate::agent::context::TaskContext;
 use crate::agent::shared::now;
 use crate::local_server::mysqld::RESTART_TIME;
@@ -20,7 +20,7 @@ use mysql_ha_core::health::detector::{self, FailureDetector, Next, Outcome};
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::node_config::NodeConfig;
 use mysql_ha_core::model::records::Role;
-use mysql_ha_core::model::server::{Health, Lingering, Process};
+use mysql_ha_core::model::server::{Health, Lingering, Process, Server};
 use mysql_ha_core::model::service::Window;
 use mysql_ha_core::model::time::Moment;
 use mysql_ha_core::report::status::is_silenced;
@@ -44,6 +44,16 @@ pub(crate) struct Watcher {
     logged: &'static str,
     /// [`ProbeResult::in_doubt`] of the last probe.
     in_doubt: bool,
+    ending: Ending,
+}
+
+/// What is known about the end of the current mysqld process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Ending {
+    NotSeen,
+    ShuttingDown,
+    /// It has ended, and `Server::shutdown_log` is up to date.
+    Examined,
 }
 
 impl Watcher {
@@ -71,6 +81,7 @@ impl Watcher {
             restarting_since: Some(now()),
             logged: "",
             in_doubt: false,
+            ending: Ending::NotSeen,
         }
     }
 
@@ -99,7 +110,7 @@ impl Watcher {
                         break;
                     }
                     // Detect an exit without waiting for the next probe.
-                    lingering = exit, if !self.known_exited() => self.observe_exit(lingering),
+                    lingering = exit, if !self.known_exited() => self.observe_exit(lingering).await,
                     // `exit_grace` has passed.
                     () = sleep(grace_left.unwrap_or(Duration::MAX)), if grace_left.is_some() => {
                         self.observe(Outcome::Exited);
@@ -110,7 +121,9 @@ impl Watcher {
                         self.ctx.shared.server.update(|server| {
                             server.found_incarnation(&incarnation);
                             server.lingering = None;
+                            server.shutdown_log = None;
                         });
+                        self.ending = Ending::NotSeen;
                         self.observe(Outcome::NewProcess);
                         break;
                     }
@@ -183,7 +196,7 @@ impl Watcher {
 
         // The sockets stay open during a core dump, so a probe would only time out.
         if known_exited && mysqld.as_deref().is_some_and(Mysqld::is_dumping_core) {
-            self.observe_exit(Some(Lingering::DumpingCore));
+            self.observe_exit(Some(Lingering::DumpingCore)).await;
             return;
         }
 
@@ -192,7 +205,7 @@ impl Watcher {
         let probe = tokio::select! {
             probe = self.prober.probe(heartbeat_row.as_ref(), &incarnation, self.ctx.config.heartbeat.timeout) => probe,
             lingering = exit, if !known_exited => {
-                self.observe_exit(lingering);
+                self.observe_exit(lingering).await;
                 return;
             }
         };
@@ -209,6 +222,14 @@ impl Watcher {
 
         let outcome = self.record_probe(probe, incarnation, writes_heartbeats).await;
         let outcome = self.with_host_evidence(outcome).await;
+        if matches!(outcome, Outcome::ShuttingDown | Outcome::Exited) && self.ending == Ending::NotSeen {
+            self.ending = Ending::ShuttingDown;
+        }
+        let was_down_from_start = matches!(outcome, Outcome::Failure { .. }) && self.ctx.mysqld.borrow().is_none();
+        if outcome == Outcome::Exited || was_down_from_start && self.ctx.shared.server.inspect(Server::is_down) {
+            self.examine_end().await;
+        }
+
         let lingering = (outcome == Outcome::Exited).then_some(Lingering::ShuttingDown);
         self.ctx.shared.server.update(|server| server.lingering = lingering);
         self.observe(outcome);
@@ -320,7 +341,9 @@ impl Watcher {
     }
 
     /// Records that mysqld can run no more code, and logs the beginning of a core dump.
-    fn observe_exit(&mut self, lingering: Option<Lingering>) {
+    async fn observe_exit(&mut self, lingering: Option<Lingering>) {
+        self.examine_end().await;
+
         let previous = self.ctx.shared.server.inspect(|server| server.lingering);
         if lingering == Some(Lingering::DumpingCore) && previous != lingering {
             warn!(event = "mysqld_dumping_core", "{}", Lingering::DumpingCore.message());
@@ -328,6 +351,18 @@ impl Watcher {
 
         self.ctx.shared.server.update(|server| server.lingering = lingering);
         self.observe(Outcome::Exited);
+    }
+
+    /// Finds out what a shutdown has left in the binary log. The exit is published only afterwards, so that the lease
+    /// is not released first.
+    async fn examine_end(&mut self) {
+        if self.ending == Ending::Examined {
+            return;
+        }
+
+        let log = shutdown_log::examine(&self.ctx, self.ending == Ending::ShuttingDown).await;
+        self.ctx.shared.server.update(|server| server.shutdown_log = log);
+        self.ending = Ending::Examined;
     }
 
     /// Feeds an outcome to the failure detector, and then publishes and logs the server's health.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::admin::{maintenance, restore};
 use super::context::{Context, Term, failsafe_deadline};
 use super::decision::{Decision, Lag, Outcome, Ruling, try_rule};
-use super::durability::{acks, bypass, history, unmanaged};
+use super::durability::{acks, bypass, history, shutdown, unmanaged};
 use super::eligibility::{non_sync, policy, problems};
 use super::fencing::failsafe;
 use super::hooks::pre_promote;
@@ -257,6 +257,7 @@ impl Controller {
             return Some(state.become_unadopted().step(ctx, local));
         }
 
+        try_rule!(Rule::RecordShutdown, shutdown::record(ctx));
         try_rule!(Rule::RecordLink, sides::record(ctx));
         try_rule!(Rule::ResumeAfterFailsafe, resume::after_outage(ctx, local));
         try_rule!(Rule::ResumeAfterRestart, resume::after_restart(ctx));

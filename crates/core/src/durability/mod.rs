@@ -12,6 +12,7 @@ pub(super) mod members;
 pub(super) mod plugins;
 pub(super) mod semi_sync;
 pub(super) mod settings;
+pub(crate) mod shutdown;
 pub(crate) mod state;
 pub(super) mod sync_set;
 pub mod unmanaged;

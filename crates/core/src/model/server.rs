@@ -31,6 +31,15 @@ pub struct SavedRelayLog {
     pub description: Message,
 }
 
+/// The binary log of a primary that has shut down.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ShutdownLog {
+    /// Its transactions, up to the last one that is not a heartbeat.
+    Read(GtidSet),
+    /// It is encrypted or damaged.
+    Unreadable,
+}
+
 /// Our own server as last seen. Apart from `fence` and `actions`, the fields are observations that probes and
 /// background tasks fill in.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -49,6 +58,8 @@ pub struct Server {
     pub process: Process,
     /// Why mysqld counts as exited although its process still exists.
     pub lingering: Option<Lingering>,
+    /// What mysqld has left behind, if it was the primary and has shut down instead of crashing.
+    pub shutdown_log: Option<ShutdownLog>,
     /// The last complete probe result, and when that probe started.
     pub facts: Option<(ServerFacts, Moment)>,
     /// When that result arrived.
