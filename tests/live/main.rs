@@ -83,6 +83,7 @@ mod units;
 mod unmanaged;
 mod upgrades;
 mod verify;
+mod waiting;
 mod warnings;
 mod zones;
 mod zookeeper_cost;

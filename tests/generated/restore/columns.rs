@@ -143,7 +143,10 @@ impl Columns<'_> {
             .map(|(index, (kind, _))| format!("c{index} {kind}"));
         let columns = Vec::from_iter(columns).join(", ");
 
-        let mut statements = vec!["SET sql_mode = ''".to_owned(), "CREATE SCHEMA gen CHARACTER SET utf8mb4".to_owned()];
+        let mut statements = vec![
+            "SET sql_mode = ''".to_owned(),
+            "CREATE SCHEMA gen CHARACTER SET utf8mb4".to_owned(),
+        ];
         for (table, key) in TABLES {
             statements.push(format!(
                 "CREATE TABLE gen.{table} ({key}, total INT, twice INT AS (total * 2), {columns}, KEY ((total + 1)))"

@@ -43,6 +43,7 @@ mod takeover;
 mod unmanaged;
 mod upgrades;
 mod verification;
+mod waiting;
 
 use fixtures::world;
 use mysql_ha_core::model::rule::Rule;

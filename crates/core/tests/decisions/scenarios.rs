@@ -115,6 +115,7 @@ fn build() -> Vec<Scenario> {
     replicas(&mut case);
     super::adoption::scenarios(&mut case);
     super::durability::scenarios(&mut case);
+    super::waiting::scenarios(&mut case);
     super::eviction::scenarios(&mut case);
     super::unmanaged::scenarios(&mut case);
     super::hooks::scenarios(&mut case);

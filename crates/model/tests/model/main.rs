@@ -11,6 +11,7 @@
 //! - `stuck_thread.rs`: a member that leaves the sync set while its disk is full, in a separate model.
 //! - `containment.rs`: a primary whose commits block read-only, in a separate model without time.
 //! - `bypass.rs`: a primary whose commits do not wait for acknowledgements, in a separate model without time.
+//! - `released.rs`: commits that a shutdown or the agent releases, in a separate model without time.
 //! - `takeover.rs`: fast takeover, in a separate model without time.
 //!
 //! `EXHAUSTIVE=full` selects larger bounds, which need several more minutes and a few GB. `cargo test --test model --
@@ -59,6 +60,7 @@ mod faults;
 mod invariants;
 mod mysql;
 mod proof;
+mod released;
 mod role;
 mod rules;
 mod search;
