@@ -9,10 +9,11 @@ use futures_util::future::join_all;
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 use rustix::process::Signal;
-use support::{Cluster, Direction, Host, Kind, Span};
+use support::{Cluster, Direction, Host, Kind, Span, wait_until_settled};
 
-use super::password;
 use super::plan::{Fault, FaultKind, Place};
+use super::shutdown::Shutdown;
+use super::{disk, password};
 
 /// How long a suspended host may stay writable after it resumes (`docs/internals/protocol.md#guarantees`).
 const THAWED: Duration = Duration::from_secs(1);
@@ -20,6 +21,8 @@ const THAWED: Duration = Duration::from_secs(1);
 const BEFORE_END: Duration = Duration::from_millis(300);
 /// The restart delay of a service.
 const RESTART: Duration = Duration::from_millis(500);
+/// The timeout for mysqld to answer after a clean shutdown.
+const STARTUP: Duration = Duration::from_secs(90);
 
 /// State shared by concurrent faults.
 #[derive(Default)]
@@ -40,6 +43,8 @@ pub(crate) struct FaultState {
     pub(crate) pauses: Mutex<Vec<Option<u64>>>,
     /// Whether the agents' password still has to be restored.
     pub(crate) rotated: AtomicBool,
+    /// The host that has lost its disk and has not been cloned yet.
+    lost_disk: Mutex<Option<String>>,
 }
 
 /// A partition: host, kind and peer.
@@ -105,6 +110,14 @@ impl FaultState {
 
     pub(crate) fn exempt_from_writer_check(&self, host: &Host, from: Instant, to: Instant, why: Why) {
         open(&self.forgiven).push((host.name.clone(), Span { from, to }, why));
+    }
+
+    pub(crate) fn lost_disk(&self) -> Option<String> {
+        open(&self.lost_disk).clone()
+    }
+
+    pub(crate) fn forget_lost_disk(&self) {
+        *open(&self.lost_disk) = None;
     }
 
     /// Runs `work` with the host's agent and guard down.
@@ -194,15 +207,22 @@ pub(crate) struct Injection<'a> {
 
 /// Resolves a fault's target to a host.
 pub(crate) async fn host_of(cluster: &Cluster, place: Place) -> &Arc<Host> {
-    let name = match place {
-        Place::Host(number) => format!("db{number}"),
-        Place::Primary => {
-            let topology = cluster.tree.get("topology").await.ok().flatten().unwrap_or_default();
-            let name = topology["primary"].as_str().or(topology["last_writer"].as_str());
-            name.unwrap_or("db1").to_owned()
-        }
-    };
-    cluster.host(&name)
+    match place {
+        Place::Host(number) => cluster.host(&format!("db{number}")),
+        Place::Primary => cluster.host(&last_primary(cluster).await),
+        Place::Replica(index) => hosts_except(cluster, &last_primary(cluster).await)[usize::from(index)],
+    }
+}
+
+/// Returns the name of the current or most recent primary.
+async fn last_primary(cluster: &Cluster) -> String {
+    let topology = cluster.tree.get("topology").await.ok().flatten().unwrap_or_default();
+    let name = topology["primary"].as_str().or(topology["last_writer"].as_str());
+    name.unwrap_or("db1").to_owned()
+}
+
+fn hosts_except<'a>(cluster: &'a Cluster, name: &str) -> Vec<&'a Arc<Host>> {
+    cluster.hosts.iter().filter(|host| host.name != name).collect()
 }
 
 impl Injection<'_> {
@@ -212,6 +232,15 @@ impl Injection<'_> {
         match self.fault.what {
             FaultKind::Kill(kind) => self.down(&[kind], Signal::KILL).await,
             FaultKind::Stop(kind) => self.down(&[kind], Signal::TERM).await,
+            FaultKind::ShutDown(how) => {
+                self.struck.hold(self.host, Kind::Mysqld);
+                how.run(self.cluster, self.host).await;
+                tokio::time::sleep(length).await;
+                self.struck.release(self.host, Kind::Mysqld);
+            }
+            FaultKind::ShutDownCluster(how) => self.shut_down_cluster(how).await,
+            FaultKind::KillReplicas => self.kill_replicas().await,
+            FaultKind::LoseDisk => self.lose_disk().await,
             FaultKind::KillHost => self.power_cut().await,
             FaultKind::KillZone => {
                 let hosts = &self.cluster.hosts;
@@ -261,6 +290,75 @@ impl Injection<'_> {
                 tokio::time::sleep(length).await;
                 self.end(&cut);
             }
+        }
+    }
+
+    /// The primary shuts down with waiting commits, and MySQL reports them as successful. Only the primary has them, so
+    /// no replica may take over.
+    async fn shut_down_cluster(&self, how: Shutdown) {
+        let primary = self.host;
+        let replicas = hosts_except(self.cluster, &primary.name);
+        for host in &self.cluster.hosts {
+            self.struck.hold(host, Kind::Mysqld);
+        }
+
+        join_all(replicas.iter().map(|replica| how.run(self.cluster, replica))).await;
+        // Every client sends a commit in this time.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        how.run(self.cluster, primary).await;
+
+        for replica in &replicas {
+            self.struck.release(replica, Kind::Mysqld);
+        }
+        for replica in &replicas {
+            let what = format!("mysqld on {} answers", replica.name);
+            wait_until_settled(&what, STARTUP, async || replica.is_writable().await).await;
+        }
+
+        let until = Instant::now() + self.fault.length;
+        while Instant::now() < until {
+            for replica in &replicas {
+                let is_writable = replica.is_writable().await == Ok(true);
+                assert!(
+                    !is_writable,
+                    "{} was promoted before {} was back",
+                    replica.name, primary.name
+                );
+            }
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+        self.struck.release(primary, Kind::Mysqld);
+    }
+
+    async fn kill_replicas(&self) {
+        let replicas = hosts_except(self.cluster, &self.host.name);
+        for replica in &replicas {
+            self.struck.hold(replica, Kind::Mysqld);
+            replica.signal_if_running(Kind::Mysqld, Signal::KILL);
+        }
+
+        tokio::time::sleep(self.fault.length).await;
+        for replica in &replicas {
+            self.struck.release(replica, Kind::Mysqld);
+        }
+    }
+
+    async fn lose_disk(&self) {
+        // The agent dies before mysqld, or it could notice the exit and release its lease.
+        const KINDS: [Kind; 3] = [Kind::Guard, Kind::Agent, Kind::Mysqld];
+
+        let earlier = open(&self.struck.lost_disk).replace(self.host.name.clone());
+        assert_eq!(earlier, None, "only one disk may be lost at a time");
+
+        for kind in KINDS {
+            self.struck.hold(self.host, kind);
+            self.host.kill(kind);
+        }
+        disk::replace(self.host);
+
+        tokio::time::sleep(self.fault.length).await;
+        for kind in KINDS {
+            self.struck.release(self.host, kind);
         }
     }
 

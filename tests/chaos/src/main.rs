@@ -3,11 +3,14 @@
 //! Exits with 0 on success, 1 on a violation and 2 on a usage error. A failed run keeps all hosts' files and prints the
 //! command to repeat it. `MYSQL_HA_AGENT` overrides the agent binary (default: the one in the same Cargo profile).
 
+mod disk;
 mod injection;
 mod password;
 mod plan;
+mod repair;
 mod report;
 mod run;
+mod shutdown;
 mod workload;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -15,6 +18,7 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 use clap::Parser;
+use plan::Group;
 use run::{EventLog, Order, run};
 use support::interrupt::Interrupt;
 
@@ -40,6 +44,9 @@ struct Options {
     /// Sets `flow_control.max_catch_up` to 2 s.
     #[arg(long)]
     flow_control: bool,
+    /// Plays only one group of scenarios, and each of them at least once.
+    #[arg(long, value_enum, conflicts_with = "no_faults")]
+    only: Option<Group>,
 }
 
 fn main() {
@@ -51,6 +58,7 @@ fn main() {
         no_faults,
         fast_takeover,
         flow_control,
+        only,
     } = options;
     let interrupt = Interrupt::listen();
     let (story, mut places) = (EventLog::default(), Vec::new());
@@ -62,6 +70,7 @@ fn main() {
         no_faults,
         fast_takeover,
         flow_control,
+        only,
     };
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         support::run_on_disk(&format!("chaos_{seed}"), async |stage| {
@@ -93,8 +102,9 @@ fn main() {
         let mode = if no_faults { " --no-faults" } else { "" };
         let takeover = if fast_takeover { " --fast-takeover" } else { "" };
         let flow = if flow_control { " --flow-control" } else { "" };
+        let only = only.map_or_else(String::new, |group| format!(" --only {group:?}").to_lowercase());
         eprintln!(
-            "\nRepeat it: tests/run chaos --minutes {minutes} --seed {seed} --hosts {hosts}{mode}{takeover}{flow}"
+            "\nRepeat it: tests/run chaos --minutes {minutes} --seed {seed} --hosts {hosts}{mode}{takeover}{flow}{only}"
         );
         1
     }));

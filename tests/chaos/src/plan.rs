@@ -2,6 +2,8 @@
 //!
 //! Each round starts and ends with a stable cluster. A fault targets a numbered host or the current primary. Which host
 //! is the primary depends on timing, but the plan does not.
+//!
+//! Every second round is a scenario. The scenarios are shuffled, and none repeats before all have been played.
 
 use std::fmt;
 use std::time::Duration;
@@ -9,6 +11,7 @@ use std::time::Duration;
 use fixtures::rng::Rng;
 use support::{Direction, Kind};
 
+use super::shutdown::Shutdown;
 use super::workload::Job;
 
 /// The kind of fault.
@@ -20,6 +23,14 @@ pub(crate) enum FaultKind {
     Freeze(Kind),
     /// SIGTERM, and started again afterwards.
     Stop(Kind),
+    /// Shuts mysqld down, and starts it again afterwards.
+    ShutDown(Shutdown),
+    /// Shuts down the replicas and then the primary. The primary starts last, after the fault's length.
+    ShutDownCluster(Shutdown),
+    /// Kills mysqld on every host but the target.
+    KillReplicas,
+    /// Kills mysqld, the agent and the guard. They start again afterwards, without their data.
+    LoseDisk,
     /// Suspends the host's agent and guard together.
     FreezeWatchers,
     /// Powers off the host.
@@ -71,6 +82,10 @@ impl FaultKind {
             Self::Kill(kind) => format!("kill {kind:?}").to_lowercase(),
             Self::Freeze(kind) => format!("freeze {kind:?}").to_lowercase(),
             Self::Stop(kind) => format!("stop {kind:?}").to_lowercase(),
+            Self::ShutDown(how) => format!("stop mysqld with {}", how.name()),
+            Self::ShutDownCluster(how) => format!("stop cluster with {}", how.name()),
+            Self::KillReplicas => "kill all replicas".into(),
+            Self::LoseDisk => "lose disk".into(),
             Self::FreezeWatchers => "freeze agent and guard".into(),
             Self::KillHost => "kill host".into(),
             Self::KillZone => "kill zone".into(),
@@ -117,6 +132,8 @@ impl FaultKind {
 pub(crate) enum Place {
     /// The current or most recent primary.
     Primary,
+    /// One of the other hosts, counted from 0.
+    Replica(u8),
     /// On db`n`.
     Host(u8),
 }
@@ -151,6 +168,7 @@ impl fmt::Display for Fault {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let place = match self.place {
             Place::Primary => "the primary".to_owned(),
+            Place::Replica(_) => "a replica".to_owned(),
             Place::Host(number) => format!("db{number}"),
         };
         let name = self.what.name();
@@ -176,23 +194,157 @@ pub(crate) fn may_change_a_role(faults: &[Fault]) -> bool {
 /// Other faults wait this long for a pause to take effect.
 const IN_FORCE: Duration = Duration::from_secs(3);
 
+/// A group of scenarios.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Group {
+    /// Each way to stop one mysqld, on the primary and on a replica.
+    Stops,
+    /// Shutdowns of the whole cluster.
+    Cluster,
+    /// The loss of one disk, alone and during other faults.
+    Disks,
+}
+
 /// The plan of a seed, round by round.
 pub(crate) struct Plan {
     chance: Rng,
     hosts: u8,
+    only: Option<Group>,
+    /// The scenarios that remain before any repeats.
+    scenarios: Vec<Round>,
+    played_all: bool,
+    scenario_is_next: bool,
 }
 
 impl Plan {
     /// Creates the plan for a cluster of `hosts` hosts.
-    pub(crate) fn new(seed: u64, hosts: u8) -> Self {
+    pub(crate) fn new(seed: u64, hosts: u8, only: Option<Group>) -> Self {
         Self {
             chance: Rng::new(seed),
             hosts,
+            only,
+            scenarios: Vec::new(),
+            played_all: false,
+            scenario_is_next: false,
         }
     }
 
-    /// Returns the next round of one to three faults. A pause tests nothing alone, so it always gets another fault.
+    /// Returns whether every scenario has had a round.
+    pub(crate) fn played_all(&self) -> bool {
+        self.played_all
+    }
+
+    /// Returns the next round. It loses at most one disk.
     pub(crate) fn round(&mut self) -> Round {
+        let is_scenario = self.scenario_is_next || self.only.is_some();
+        self.scenario_is_next = !is_scenario;
+        if !is_scenario {
+            return self.random_round();
+        }
+
+        if self.scenarios.is_empty() {
+            self.scenarios = match self.only {
+                Some(Group::Stops) => self.stops(),
+                Some(Group::Cluster) => self.cluster_stops(),
+                Some(Group::Disks) => self.disk_losses(),
+                None => [self.stops(), self.cluster_stops(), self.disk_losses()].concat(),
+            };
+        }
+
+        let remaining = u8::try_from(self.scenarios.len()).expect("below 256");
+        let index = usize::from(self.small(remaining));
+        self.played_all |= remaining == 1;
+        self.scenarios.swap_remove(index)
+    }
+
+    fn stops(&mut self) -> Vec<Round> {
+        let mut rounds = Vec::new();
+        for place in [Place::Primary, self.replica()] {
+            rounds.push(vec![self.fault_at(FaultKind::Kill(Kind::Mysqld), place)]);
+            for how in self.shutdowns() {
+                rounds.push(vec![self.fault_at(FaultKind::ShutDown(how), place)]);
+            }
+        }
+        rounds
+    }
+
+    fn cluster_stops(&mut self) -> Vec<Round> {
+        let mut rounds = Vec::new();
+        for how in [Shutdown::Statement, Shutdown::Signal] {
+            let mut stop = self.fault_at(FaultKind::ShutDownCluster(how), Place::Primary);
+            // Long enough for the replicas to elect a primary.
+            stop.length = self.milliseconds(15_000, 25_000);
+            rounds.push(vec![stop]);
+        }
+        rounds
+    }
+
+    fn disk_losses(&mut self) -> Vec<Round> {
+        let mut rounds = Vec::new();
+        for place in [Place::Primary, self.replica()] {
+            rounds.push(vec![self.fault_at(FaultKind::LoseDisk, place)]);
+            rounds.push(self.disk_loss_without_replicas(place));
+            rounds.push(self.disk_loss_during_random_round(place));
+        }
+        rounds
+    }
+
+    /// A primary that stopped waiting for its replicas would have the only copy of many writes by the time of the loss.
+    fn disk_loss_without_replicas(&mut self, place: Place) -> Round {
+        let mut loss = self.fault_at(FaultKind::LoseDisk, place);
+        loss.after = self.milliseconds(31_000, 36_000);
+
+        let mut outage = self.fault_at(FaultKind::KillReplicas, Place::Primary);
+        outage.length = loss.after + self.milliseconds(1000, 5000);
+        vec![outage, loss]
+    }
+
+    fn disk_loss_during_random_round(&mut self, place: Place) -> Round {
+        let mut round = self.random_round();
+        let other = round.iter().find(|fault| fault.what != FaultKind::Pause);
+        let other = other.expect("a pause comes with another fault");
+
+        let mut loss = self.fault_at(FaultKind::LoseDisk, place);
+        loss.after = other.after + other.length * u32::from(self.small(100)) / 100;
+        round.push(loss);
+        round
+    }
+
+    /// Returns a fault that starts with its round.
+    fn fault_at(&mut self, what: FaultKind, place: Place) -> Fault {
+        Fault {
+            what,
+            place,
+            peer: 1,
+            after: Duration::ZERO,
+            length: self.length(),
+        }
+    }
+
+    fn replica(&mut self) -> Place {
+        Place::Replica(self.small(self.hosts - 1))
+    }
+
+    fn shutdowns(&mut self) -> [Shutdown; 4] {
+        let interrupted = Shutdown::Interrupted(self.milliseconds(20, 2500));
+        [Shutdown::Signal, Shutdown::Statement, Shutdown::Prestop, interrupted]
+    }
+
+    /// Returns a time that is shorter than, close to, or much longer than the 4 s session timeout.
+    fn length(&mut self) -> Duration {
+        match self.chance.between(0, 3) {
+            0 => self.milliseconds(100, 2500),
+            1 => self.milliseconds(2500, 6000),
+            _ => self.milliseconds(6000, 25_000),
+        }
+    }
+
+    fn milliseconds(&mut self, low: u64, high: u64) -> Duration {
+        Duration::from_millis(self.chance.between(low, high))
+    }
+
+    /// Returns one to three faults. A pause tests nothing alone, so it always gets another fault.
+    fn random_round(&mut self) -> Round {
         let count = match self.chance.between(0, 10) {
             0..=5 => 1,
             6..=7 => 2,
@@ -244,21 +396,18 @@ impl Plan {
         } else {
             self.chance.between(0, 4000)
         };
-        // Shorter than, close to, or much longer than the 4 s session timeout.
-        let length = match self.chance.between(0, 3) {
+        let length = if what == FaultKind::Pause {
             // Long enough that an unpaused cluster would fail over.
-            _ if what == FaultKind::Pause => self.chance.between(20_000, 30_000),
-            0 => self.chance.between(100, 2500),
-            1 => self.chance.between(2500, 6000),
-            _ => self.chance.between(6000, 25_000),
+            self.milliseconds(20_000, 30_000)
+        } else {
+            self.length()
         };
-        let ms = Duration::from_millis;
         Fault {
             what,
             place,
             peer: 1 + self.small(self.hosts - 1),
-            after: ms(after),
-            length: ms(length),
+            after: Duration::from_millis(after),
+            length,
         }
     }
 
@@ -278,7 +427,7 @@ impl Plan {
             7 => Kind::Guard,
             _ => Kind::Zookeeper,
         };
-        match self.chance.between(0, 104) {
+        match self.chance.between(0, 112) {
             0..=17 => FaultKind::Kill(program),
             18..=30 => FaultKind::Freeze(program),
             31..=32 => FaultKind::FreezeWatchers,
@@ -302,7 +451,11 @@ impl Plan {
             89..=90 => FaultKind::FillDisk,
             91..=97 => FaultKind::Promote,
             98..=99 => FaultKind::FreezeEnsemble,
-            _ => FaultKind::Pause,
+            100..=103 => FaultKind::Pause,
+            _ => {
+                let index = usize::from(self.small(4));
+                FaultKind::ShutDown(self.shutdowns()[index])
+            }
         }
     }
 }

@@ -43,6 +43,12 @@ pub(crate) struct Counters {
     pub(crate) deposed: Duration,
     /// Servers rebuilt because of errant transactions or purged binary logs.
     pub(crate) rebuilt: u32,
+    /// Servers cloned after the loss of their disk.
+    pub(crate) disks_replaced: u32,
+    /// Uses of `degrade` to make a clone possible.
+    pub(crate) degraded: u32,
+    /// Uses of `promote --allow-data-loss`.
+    pub(crate) forced: u32,
     /// ZooKeeper leader restarts because the ensemble stalled.
     pub(crate) stood_still: u32,
     /// ZooKeeper servers wiped because of inconsistent data.
@@ -79,7 +85,8 @@ impl fmt::Display for Counters {
              {} sysbench transactions; {} acknowledged writes, {} lost\n\
              {} ms with two writers (allowed: {} ms after a host resumed, {} ms without agent and guard, \
              {} ms after a fast takeover)\n\
-             manual repairs: {} clones, {} ZooKeeper leader restarts, {} ZooKeeper servers wiped\n\
+             manual repairs: {} clones, {} disks replaced, {} times degraded, {} forced promotions, \
+             {} ZooKeeper leader restarts, {} ZooKeeper servers wiped\n\
              longest recovery {:.1} s; {} rounds did not recover",
             self.rounds,
             self.faults.values().sum::<u32>(),
@@ -99,6 +106,9 @@ impl fmt::Display for Counters {
             ms(self.unwatched),
             ms(self.deposed),
             self.rebuilt,
+            self.disks_replaced,
+            self.degraded,
+            self.forced,
             self.stood_still,
             self.other_data,
             self.longest_healing.as_secs_f64(),

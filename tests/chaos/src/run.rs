@@ -16,7 +16,8 @@ use support::{
 
 use super::injection::{FaultState, Injection, Why, host_of, room, supervise};
 use super::password;
-use super::plan::{Fault, FaultKind, Plan, Round, may_change_a_role};
+use super::plan::{Fault, FaultKind, Group, Place, Plan, Round, may_change_a_role};
+use super::repair::{self, Repair};
 use super::report::Counters;
 use super::workload::{self, Job, Sysbench};
 
@@ -25,6 +26,12 @@ use super::workload::{self, Job, Sysbench};
 const HEALED: Duration = Duration::from_secs(90);
 /// The interval at which mysqld retries a write to a full disk.
 const ROOM: Duration = Duration::from_secs(60);
+/// The additional time to replace a lost disk, which can take a forced promotion and two clones.
+const NEW_DISK: Duration = Duration::from_secs(150);
+/// How long the agents get to replace a primary that has lost its disk, before a promotion may be forced.
+const BEFORE_FORCING: Duration = Duration::from_secs(60);
+/// A run of this length goes on until it has played every scenario.
+const FULL_RUN: Duration = Duration::from_secs(30 * 60);
 /// The default lease TTL.
 const TTL: Duration = Duration::from_secs(4);
 /// Number of writers. Each has `WORKERS` connections and writes `RATE` rows per second.
@@ -57,6 +64,8 @@ pub(crate) struct Order {
     pub(crate) fast_takeover: bool,
     /// Whether `flow_control.max_catch_up` is set.
     pub(crate) flow_control: bool,
+    /// The only scenarios to play.
+    pub(crate) only: Option<Group>,
 }
 
 /// The event log. It is shared so that it can be printed after a panic.
@@ -68,8 +77,12 @@ struct Run<'a> {
     story: &'a EventLog,
     sysbench_paused: &'a AtomicBool,
     fast_takeover: bool,
+    /// Whether this round has more than one fault.
+    faults_overlap: bool,
     figures: Counters,
     acknowledged: BTreeSet<u64>,
+    /// The primary at the start of this round.
+    primary: String,
     epoch: u64,
     started: Instant,
 }
@@ -114,7 +127,8 @@ pub(crate) async fn run(stage: &Sandbox, order: Order, story: &EventLog) -> Coun
     workload::prepare(cluster.host("db1")).await;
     cluster.start_agents();
     at_rest(&cluster, "db1").await;
-    let mut plan = Plan::new(order.seed, order.hosts);
+    let mut plan = Plan::new(order.seed, order.hosts, order.only);
+    let must_play_all = !order.no_faults && (order.only.is_some() || order.length >= FULL_RUN);
     let struck = FaultState::default();
     let sysbench_paused = AtomicBool::new(false);
     let mut run = Run {
@@ -123,15 +137,17 @@ pub(crate) async fn run(stage: &Sandbox, order: Order, story: &EventLog) -> Coun
         story,
         sysbench_paused: &sysbench_paused,
         fast_takeover: order.fast_takeover,
+        faults_overlap: false,
         figures: Counters::default(),
         acknowledged: BTreeSet::new(),
+        primary: "db1".into(),
         epoch: 1,
         started: Instant::now(),
     };
     let readiness = RefCell::new(BTreeMap::new());
     let rounds = async {
         let mut sysbench = Sysbench::default();
-        while run.started.elapsed() < order.length {
+        while run.started.elapsed() < order.length || (must_play_all && !plan.played_all()) {
             sysbench_paused.store(false, Ordering::Relaxed);
             let faults = if order.no_faults { Round::new() } else { plan.round() };
             tokio::select! {
@@ -297,21 +313,22 @@ impl Run<'_> {
         }
         join_all(writers.iter().map(|writer| writer.wait_for_acknowledged(10))).await;
 
+        self.faults_overlap = faults.len() > 1;
         let strikes = async {
             tokio::time::sleep(head_start).await;
-            join_all(faults.iter().map(|fault| self.strike(fault))).await;
+            join_all(faults.iter().map(|fault| self.strike(fault))).await
         };
-        if let (Err(error), ()) = tokio::join!(job.run(self.cluster), strikes) {
+        let (job_result, names) = tokio::join!(job.run(self.cluster), strikes);
+        if let Err(error) = job_result {
             assert!(!faults.is_empty(), "the job failed without a fault: {error}");
             self.tell(format!("  the job was interrupted: {error}"));
         }
         let paused = faults.iter().any(|fault| fault.what == FaultKind::Pause);
-        for fault in faults {
-            *self.figures.faults.entry(fault.what.name()).or_default() += 1;
+        for (fault, name) in faults.iter().zip(names) {
+            *self.figures.faults.entry(name).or_default() += 1;
             self.figures.outlasting += u32::from(fault.outlasts_the_lease() && !paused);
         }
-        let was_full = faults.iter().any(|fault| fault.what == FaultKind::FillDisk);
-        let primary = self.heal(if was_full { HEALED + ROOM } else { HEALED }).await;
+        let primary = self.heal(recovery_timeout(faults)).await;
         // Every client must make progress again.
         join_all(writers.iter().map(|writer| writer.wait_for_acknowledged(10))).await;
 
@@ -332,10 +349,12 @@ impl Run<'_> {
         self.figures.rounds += 1;
     }
 
-    async fn strike(&self, fault: &Fault) {
+    /// Injects a fault, and returns the name under which the report counts it.
+    async fn strike(&self, fault: &Fault) -> String {
         tokio::time::sleep(fault.after).await;
         let host = host_of(self.cluster, fault.place).await;
         self.tell(format!("  {fault} (on {})", host.name));
+        let name = self.name_in_report(fault, host);
         Injection {
             cluster: self.cluster,
             struck: self.struck,
@@ -344,6 +363,26 @@ impl Run<'_> {
         }
         .run()
         .await;
+        name
+    }
+
+    /// Stops of mysqld and lost disks are counted for each role.
+    fn name_in_report(&self, fault: &Fault, host: &Host) -> String {
+        let name = fault.what.name();
+        let circumstances = match fault.what {
+            FaultKind::LoseDisk if self.faults_overlap => " during another fault",
+            FaultKind::LoseDisk | FaultKind::ShutDown(_) | FaultKind::Kill(Kind::Mysqld) => "",
+            _ => return name,
+        };
+
+        // Asking ZooKeeper again would delay the fault if the ensemble is down.
+        let is_primary = match fault.place {
+            Place::Primary => true,
+            Place::Replica(_) => false,
+            Place::Host(_) => host.name == self.primary,
+        };
+        let role = if is_primary { "the primary" } else { "a replica" };
+        format!("{name} on {role}{circumstances}")
     }
 
     /// Waits for recovery and returns the primary. Intervenes only where an operator would have to.
@@ -372,6 +411,7 @@ impl Run<'_> {
                             "  recovered {seconds:.1} s after the last fault: {} in epoch {}",
                             now.primary, now.epoch
                         ));
+                        self.primary.clone_from(&now.primary);
                         return now.primary;
                     }
                     well = Some((since, first));
@@ -424,6 +464,14 @@ impl Run<'_> {
     async fn look(&mut self, faults_ended: Instant) -> Result<SteadyState, String> {
         // Do this first, because a wrong password can block all other recovery.
         let put_back = password::put_back(self.cluster, self.struck).await;
+
+        // A lost disk alone must never need a forced promotion.
+        let may_force = self.faults_overlap && faults_ended.elapsed() > BEFORE_FORCING;
+        if let Some(repair) = repair::next(self.cluster, self.struck, may_force).await? {
+            self.count_repair(&repair);
+            return Err(repair.to_string());
+        }
+
         let tree = &self.cluster.tree;
         let topology = tree.get("topology").await?.ok_or("there is no topology")?;
         let primary = topology["primary"]
@@ -437,15 +485,6 @@ impl Run<'_> {
                 .await?
                 .ok_or_else(|| format!("{name}: no agent"))?;
             let (reason, detail) = (&agent["reason"], &agent["detail"]);
-            // The server has errant transactions, or is empty because a fault hit its clone donor.
-            let words = detail.as_str().unwrap_or_default();
-            if (*reason == "diverged" || words.contains("has purged binlogs")) && *name != primary {
-                self.struck
-                    .unwatched(host, self.cluster.rebuild(name, &primary))
-                    .await?;
-                self.tell(format!("  {name} was rebuilt from {primary}: {detail}"));
-                self.figures.rebuilt += 1;
-            }
             let (state, expected) = (&topology["members"][name]["state"], *name == primary);
             let well = match expected {
                 true => *state == "READ_WRITE" && *reason == "primary",
@@ -480,6 +519,16 @@ impl Run<'_> {
             epoch: number(&topology["epoch"]),
             renewals: number(&lease["sequence"]),
         })
+    }
+
+    fn count_repair(&mut self, repair: &Repair) {
+        self.tell(format!("  {repair}"));
+        match repair {
+            Repair::Rebuilt { .. } => self.figures.rebuilt += 1,
+            Repair::DiskReplaced { .. } => self.figures.disks_replaced += 1,
+            Repair::Degraded => self.figures.degraded += 1,
+            Repair::ForcedPromotion { .. } => self.figures.forced += 1,
+        }
     }
 
     /// Pauses sysbench if the lag persists. On a slow machine the appliers have no capacity left for a backlog.
@@ -656,7 +705,20 @@ impl Run<'_> {
     }
 }
 
-async fn executed(host: &Host) -> Result<String, String> {
+/// Returns how long the cluster may take to recover from these faults.
+fn recovery_timeout(faults: &[Fault]) -> Duration {
+    let mut timeout = HEALED;
+    if faults.iter().any(|fault| fault.what == FaultKind::FillDisk) {
+        timeout += ROOM;
+    }
+    if faults.iter().any(|fault| fault.what == FaultKind::LoseDisk) {
+        timeout += NEW_DISK;
+    }
+    timeout
+}
+
+/// Returns the server's `gtid_executed`.
+pub(crate) async fn executed(host: &Host) -> Result<String, String> {
     let rows = host.try_query::<(String,)>("SELECT @@global.gtid_executed").await?;
     rows.into_iter()
         .next()
