@@ -351,7 +351,15 @@ async fn load_into_the_primary(sandbox: &support::Sandbox, gtids: &str) {
     at_rest(&cluster, "db1").await;
     let db1 = cluster.host("db1");
     await_status(&cluster, db1, "failover is ready", is_ready).await;
-    shell(db1, &format!("mysql < {}", dump.display()));
+    let (host, load) = (db1.clone(), format!("mysql < {}", dump.display()));
+    let loading = tokio::task::spawn_blocking(move || shell(&host, &load));
+    if allow_times == 0 {
+        let has_hint = |status: &Value| status["problems"].to_string().contains("mysql-ha-agent degrade");
+        await_status(&cluster, db1, "degrading is advised", has_hint).await;
+        command(&cluster, db1, "degrade").await.expect_code(0);
+    }
+    loading.await.expect("the dump is loaded");
+
     let names_the_cause = |status: &Value| {
         status["problems"]
             .to_string()

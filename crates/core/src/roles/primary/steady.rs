@@ -110,12 +110,23 @@ pub(super) fn maintain_server(
     if !facts.persisted_read_only {
         plan.mysql(Some(MysqlAction::PersistReadOnly));
     }
-    if !facts.heartbeat_table {
+    if !facts.heartbeat_table && !may_be_loading_heartbeat_table(ctx, &topology.record) {
         plan.mysql(Some(MysqlAction::CreateHeartbeatTable));
     }
     if has_leftover_channel(ctx, &topology.record, facts) {
         plan.mysql(Some(MysqlAction::RemoveSource));
     }
+}
+
+/// Returns whether a dump may be replacing the heartbeat table, so that our rows would make its load fail. A dump that
+/// has detached the replicas queues behind the waiting heartbeat, and goes on as soon as semi-sync is disabled.
+fn may_be_loading_heartbeat_table(ctx: &Context<'_>, topology: &Topology) -> bool {
+    const LOAD_TIME: Duration = Duration::from_secs(2);
+
+    let was_just_released = ctx
+        .attempts(MysqlKind::AwaitAcknowledgements)
+        .returned_within(LOAD_TIME);
+    !topology.detached.is_empty() && was_just_released
 }
 
 /// Records an incident when a primary that the failsafe kept writable has its lease again.
