@@ -205,7 +205,9 @@ fn ineligible_replicas_are_not_promoted() {
             .expect_code(0);
         assert_eq!(bed.failed_over_from("db1").await, "db4");
 
-        for host in ["db2", "db3", "db1"] {
+        // A delayed replica gets no reads.
+        cluster.wait_for_replica("db2", "db4").await;
+        for host in ["db3", "db1"] {
             cluster.comes_back(host, "db4", LIMIT).await;
         }
         let delayed = "SELECT DESIRED_DELAY FROM performance_schema.replication_applier_configuration";

@@ -309,7 +309,13 @@ fn replicas_that_wait_to_reconnect_are_no_reason_to_bootstrap() {
                 .ok_or_else(|| "not yet".to_owned())
         })
         .await;
-        init(&cluster, db1, command, "").await.expect_code(0);
+
+        // With one replica in sight, this may be a pair.
+        let refused = init(&cluster, db1, command, "").await.expect_code(5);
+        assert!(refused.stderr.contains("degrade.allow_times"), "{refused:?}");
+        init(&cluster, db1, command, "--set degrade.allow_times=0")
+            .await
+            .expect_code(0);
     });
 }
 

@@ -36,11 +36,11 @@ fn failover_works_while_a_host_is_in_maintenance() {
         let db3 = &now["members"][2];
         let found = json!([
             now["healthy"],
-            now["failover"]["ready"],
+            now["failover"]["reason"],
             db3["state"],
             db3["maintenance"]["reason"]
         ]);
-        assert_eq!(found, json!([true, true, "NA", "new disk"]), "{now}");
+        assert_eq!(found, json!([true, "would_block", "NA", "new disk"]), "{now}");
         assert_eq!(
             ask(cluster.host("db3"), "/replica")
                 .await
@@ -65,10 +65,11 @@ fn failover_works_while_a_host_is_in_maintenance() {
         // The voter must have everything that db3 received.
         bed.writer.wait_for_acknowledged(50).await;
         cluster.host("db1").kill(Kind::Mysqld);
-        assert_eq!(bed.failed_over_from("db1").await, "db2");
+        says(cluster, "db2", "blocked").await;
         cluster.start_host("db3", true).await;
         says(cluster, "db3", "maintenance").await;
         cluster.subcommand("db3", &["maintenance", "off"]).await.expect_code(0);
+        assert_eq!(bed.failed_over_from("db1").await, "db2");
         let now = status(&bed).await;
         assert_eq!(
             json!([now["members"][2]["state"], now["members"][2]["in_sync_set"]]),
@@ -170,8 +171,8 @@ fn stopped_replica_leaves_the_sync_set_and_returns() {
         bed.cluster.host("db3").stop(Kind::Mysqld).await;
         let now = status(&bed).await;
         assert_eq!(
-            json!([now["healthy"], now["failover"]["ready"]]),
-            json!([false, true]),
+            json!([now["healthy"], now["failover"]["reason"]]),
+            json!([false, "would_block"]),
             "{now}"
         );
         bed.cluster.start_mysqld("db3").await;
