@@ -67,7 +67,7 @@ fn a_new_primary_without_replicas_removes_its_channel() {
             &sandbox,
             ClusterOptions {
                 hosts: 2,
-                ..lossless().standalone()
+                ..lossless().standalone().set("*", "degrade.allow_times", 10)
             },
         )
         .await;
