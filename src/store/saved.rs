@@ -9,7 +9,7 @@ use std::path::Path;
 use super::files::LOCK;
 
 /// The directories that hold nothing worth keeping.
-const DISPOSABLE: [&str; 4] = ["config", "decrypted", "lost+found", "restore"];
+const DISPOSABLE: [&str; 3] = ["config", "decrypted", "restore"];
 
 /// Returns the paths of the directories that have saved data, in the order of their names.
 pub(crate) fn saved_data(state_dir: &Path) -> Vec<String> {
@@ -99,5 +99,19 @@ mod tests {
         assert!(saved_data(&state).iter().all(|path| !path.ends_with("discarded")));
         assert_eq!(purge(root.path()), "");
         assert!(!state.exists());
+    }
+
+    #[test]
+    fn a_purge_keeps_recovered_files_and_an_instance_with_a_reserved_name() {
+        let root = tempfile::tempdir().unwrap();
+        let state = root.path().join("state");
+        let saved = ["lost+found/12", "restore/discarded/1.binlog"];
+        for file in saved.into_iter().chain(["restore/agent.json", "restore/lock"]) {
+            fs::create_dir_all(state.join(file).parent().unwrap()).unwrap();
+            fs::write(state.join(file), "").unwrap();
+        }
+
+        purge(root.path());
+        assert_eq!(files(&state), saved);
     }
 }
