@@ -106,9 +106,9 @@ impl Grants {
 }
 
 impl Grant {
-    /// Parses `verb privileges ON level preposition account`. Returns `None` for any other statement.
-    fn parse(statement: &str, verb: &str, preposition: &str) -> Option<Self> {
-        let grant = statement.strip_prefix(verb)?;
+    /// Parses a `GRANT … TO` or a `REVOKE … FROM`, given those two keywords. Returns `None` for any other statement.
+    fn parse(statement: &str, keyword: &str, preposition: &str) -> Option<Self> {
+        let grant = statement.strip_prefix(keyword)?;
 
         // A role grant starts with the quoted name, which may contain ` ON `.
         if grant.starts_with('`') {

@@ -101,7 +101,7 @@ impl Counters {
             self.end_period(policy, degraded, succeeded, acks, now);
         }
 
-        // The executed set stands still while commits wait, so a set from that time proves nothing.
+        // The executed set does not grow while commits wait, so a set from that time proves nothing.
         self.is_caught_up = degraded
             && match self.executed.front() {
                 Some((at, set)) => Some(*at) > self.failed_at && received(set),
@@ -333,7 +333,7 @@ mod tests {
     #[test]
     fn semi_sync_stays_on_until_it_has_failed() {
         let mut counters = Counters::default();
-        assert!(!counters.should_disable(POLICY));
+        assert!(!counters.should_disable(POLICY) && !counters.may_restore(POLICY));
         counters.fail(at(0));
         assert!(counters.should_disable(POLICY));
     }
