@@ -1,6 +1,7 @@
 //! Lets deadlocked commits finish, without an OK for any client (`docs/internals/hazards.md#47-deadlocked-commits`).
 //!
-//! No login may be possible meanwhile, so this uses only connections that are open already.
+//! No login may be possible meanwhile, so this uses only connections that are open already. It leaves the server fenced.
+//! Enabling writes lifts that only once commits wait again, so the agent may die at any step.
 
 use std::time::Duration;
 
@@ -10,13 +11,10 @@ use tokio::time::{sleep, timeout};
 use super::control::Control;
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
 use crate::mysql::connection::queries::Queries;
-use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT};
+use crate::mysql::connection::{LazyConnection, MAX_LOCK_WAIT, STATEMENT_TIMEOUT};
+use crate::mysql::fencing::containment::{self, READ_ONLY};
 use crate::mysql::replication::semisync;
 use crate::mysql::sessions::blockers;
-
-/// While this is pending, no write begins. It is granted once all commits have finished, and ends with its session.
-const BARRIER: &str = "SET SESSION lock_wait_timeout=3600; FLUSH TABLES WITH READ LOCK";
-const BARRIER_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// How long the barrier needs to begin waiting.
 const HEAD_START: Duration = Duration::from_millis(100);
@@ -27,15 +25,22 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Executes `MysqlAction::ReleaseCommits`.
 pub(super) async fn release(control: &mut Control, count: u32) -> Result<ActionResult, ControlError> {
     let Control { conn, killer, .. } = control;
+    if !list(conn).await?.iter().any(blockers::Session::is_committing) {
+        return Ok(ActionResult::Done);
+    }
+
+    // First, because it also shows a restarted agent that read-only is not an operator's setting.
+    containment::go_offline(conn).await.doing("refusing new clients")?;
+
     let session = killer.open(STATEMENT_TIMEOUT).await.doing("blocking new writes")?;
     let barrier_id = u64::from(session.id());
-
     let (granted, is_granted) = watch::channel(false);
     let barrier = async {
-        session
-            .run(BARRIER, BARRIER_TIMEOUT)
-            .await
-            .doing("blocking new writes")?;
+        let never_time_out = format!("SET SESSION lock_wait_timeout={MAX_LOCK_WAIT}");
+        for sql in [never_time_out.as_str(), READ_ONLY] {
+            let limit = Duration::from_secs(MAX_LOCK_WAIT);
+            session.run(sql, limit).await.doing("blocking new writes")?;
+        }
         granted.send_replace(true);
         std::future::pending::<Result<(), ControlError>>().await
     };
@@ -47,11 +52,10 @@ pub(super) async fn release(control: &mut Control, count: u32) -> Result<ActionR
     // Also after a failure, because semi-sync may be off now.
     let enabled = semisync::await_acknowledgements(conn, count).await;
 
-    let ended = conn.kill(vec![barrier_id]).await.doing("allowing new writes");
     // The next deadlock may follow at once, and allow no login.
     *killer = LazyConnection::new(killer.target().clone());
     let _ = killer.open(RECONNECT_TIMEOUT).await;
-    released.and(ended).and(enabled)
+    released.and(enabled)
 }
 
 /// Disconnects every client, disables semi-sync and waits for the commits. Does nothing unless the session `barrier_id`

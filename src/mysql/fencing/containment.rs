@@ -144,7 +144,7 @@ pub(super) async fn disconnect(conn: &mut LazyConnection, sessions: Vec<u64>) ->
 }
 
 /// Sets `offline_mode`, unless the other fence has. It refuses logins at once, and returns when all clients are gone.
-pub(super) async fn go_offline(conn: &mut LazyConnection) -> Result<(), MysqlError> {
+pub(crate) async fn go_offline(conn: &mut LazyConnection) -> Result<(), MysqlError> {
     const TIMEOUT: Duration = Duration::from_secs(60);
     // If the variable is already on, this assigns the invalid value 2, which fails without any effect.
     const SQL: &str = "SET GLOBAL offline_mode = IF(@@global.offline_mode, 2, 1)";

@@ -153,8 +153,8 @@ pub enum MysqlAction {
         /// The ack count, above 0.
         count: u32,
     },
-    /// Disconnect all clients, and let their commits finish without acknowledgements. No new write begins until
-    /// commits wait again (`docs/internals/hazards.md#47-deadlocked-commits`).
+    /// Disconnect all clients, and let their commits finish without acknowledgements. This leaves the server
+    /// fenced, until `EnableWrites` (`docs/internals/hazards.md#47-deadlocked-commits`).
     ReleaseCommits {
         /// The ack count afterwards, above 0.
         count: u32,
