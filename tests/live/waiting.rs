@@ -201,21 +201,51 @@ fn a_restarted_agent_finds_the_shutdown() {
     });
 }
 
+/// Starts a cluster whose primary encrypts its binary log.
+async fn start_encrypted(sandbox: &Sandbox) -> TestBed {
+    let cluster = Cluster::start(sandbox, lossless().standalone()).await;
+    let db1 = cluster.host("db1");
+    db1.stop(Kind::Mysqld).await;
+    support::mysqld::encrypted(db1.data_directory().parent().unwrap());
+    cluster.start_mysqld("db1").await;
+    db1.execute(&["SET PERSIST binlog_encryption = ON"]).await;
+    TestBed::of(cluster).await
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn an_encrypted_log_that_no_replica_has_needs_its_server() {
+    run("shutdown_encrypted", async |sandbox| {
+        shut_down_and_start(start_encrypted(&sandbox).await, "shut down", false).await;
+    });
+}
+
 #[test]
 #[ignore = "needs servers"]
 fn a_shutdown_with_replicas_is_a_failover() {
     run("shutdown_alone", async |sandbox| {
-        let bed = start(&sandbox, lossless().standalone()).await;
-        bed.cluster.host("db1").signal(Kind::Mysqld, Signal::TERM);
-        let primary = bed.failed_over_from("db1").await;
-        wait_for("mysqld has exited", LIMIT, async || {
-            let is_running = bed.cluster.host("db1").is_running(Kind::Mysqld);
-            if is_running { Err("running".to_owned()) } else { Ok(()) }
-        })
-        .await;
-        bed.returns("db1", &primary).await;
-        bed.end().await;
+        shut_down_the_primary(start(&sandbox, lossless().standalone()).await).await;
     });
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn an_encrypted_log_that_a_replica_has_allows_a_failover() {
+    run("shutdown_encrypted_alone", async |sandbox| {
+        shut_down_the_primary(start_encrypted(&sandbox).await).await;
+    });
+}
+
+async fn shut_down_the_primary(bed: TestBed) {
+    bed.cluster.host("db1").signal(Kind::Mysqld, Signal::TERM);
+    let primary = bed.failed_over_from("db1").await;
+    wait_for("mysqld has exited", LIMIT, async || {
+        let is_running = bed.cluster.host("db1").is_running(Kind::Mysqld);
+        if is_running { Err("running".to_owned()) } else { Ok(()) }
+    })
+    .await;
+    bed.returns("db1", &primary).await;
+    bed.end().await;
 }
 
 /// Runs each statement on a primary without replicas, and then brings them back. Some of the statements keep them out.

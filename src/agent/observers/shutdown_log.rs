@@ -4,12 +4,17 @@ use std::io::BufReader;
 use std::path::Path;
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use crate::agent::context::TaskContext;
+use crate::binlog::event::BinlogError;
 use crate::binlog::extract;
+use crate::local_server::target::control_settings;
+use crate::mysql::actions::control::Control;
+use crate::mysql::connection::Target;
 use crate::os::mysqld::datadir;
 use crate::store;
 use mysql_ha_core::model::facts::ServerFiles;
@@ -21,6 +26,28 @@ use mysql_ha_core::model::server::ShutdownLog;
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 const BUFFER_BYTES: usize = 1 << 18;
+
+/// How long the replicas get to read what the shutdown has sent last.
+const RECEIPT_TIMEOUT: Duration = Duration::from_secs(2);
+const RECEIPT_POLL: Duration = Duration::from_millis(50);
+
+/// Positions in an encrypted log do not count its header.
+const ENCRYPTION_HEADER_BYTES: u64 = 512;
+/// The event with which a shutdown ends the log. No replica receives it, and no transaction ends with one as short.
+const STOP_EVENT_BYTES: u64 = 23;
+
+type AnyError = Box<dyn std::error::Error + Send + Sync>;
+
+enum Log {
+    Plain(GtidSet),
+    Encrypted(LogEnd),
+}
+
+/// The position from which on a binary log has no more transactions.
+struct LogEnd {
+    name: String,
+    position: u64,
+}
 
 /// Examines a mysqld that can answer no client any more. `None` if it has crashed, or was not the primary.
 /// `was_shutting_down` also covers a shutdown that has not ended, or that a kill has cut short.
@@ -34,9 +61,7 @@ pub(super) async fn examine(ctx: &TaskContext, was_shutting_down: bool) -> Optio
         }
     }
 
-    let schema = ctx.config.heartbeat.schema.clone();
-    let gtids = blocking(READ_TIMEOUT, move || read(&files, &schema)).await;
-    match gtids.unwrap_or_else(|| Err("timed out".into())) {
+    match logged_gtids(ctx, files).await {
         Ok(gtids) => Some(ShutdownLog::Read(gtids)),
         Err(error) => {
             warn!(event = "shutdown_log", %error, "cannot tell what mysqld had committed when it shut down");
@@ -68,13 +93,62 @@ fn has_shut_down(files: &ServerFiles) -> bool {
     is_removed && Path::new(&files.index).exists()
 }
 
-fn read(files: &ServerFiles, schema: &str) -> Result<GtidSet, Box<dyn std::error::Error + Send + Sync>> {
+/// Returns the transactions of the newest binary log.
+async fn logged_gtids(ctx: &TaskContext, files: ServerFiles) -> Result<GtidSet, AnyError> {
+    let schema = ctx.config.heartbeat.schema.clone();
+    let read = blocking(READ_TIMEOUT, move || read(&files, &schema)).await;
+    match read.ok_or("timed out")?? {
+        Log::Plain(gtids) => Ok(gtids),
+        Log::Encrypted(end) => {
+            let received = received_up_to(ctx, &end).await;
+            Ok(received.ok_or("the binary log is encrypted, and no replica has received all of it")?)
+        }
+    }
+}
+
+fn read(files: &ServerFiles, schema: &str) -> Result<Log, AnyError> {
     let path = datadir::newest_binary_log(Path::new(&files.index), Path::new(&files.datadir))?;
     let file = datadir::open_binary_log(files, &path)?;
     let length = file.metadata()?.len();
 
     let reader = BufReader::with_capacity(BUFFER_BYTES, file);
-    Ok(extract::up_to_last_write(reader, length, schema)?)
+    match extract::up_to_last_write(reader, length, schema) {
+        Err(BinlogError::Encrypted) => Ok(Log::Encrypted(LogEnd {
+            name: path.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+            position: length.saturating_sub(ENCRYPTION_HEADER_BYTES + STOP_EVENT_BYTES),
+        })),
+        gtids => Ok(Log::Plain(gtids?)),
+    }
+}
+
+/// Returns our transactions as a member of the sync set has them, if one has received the log up to `end`.
+async fn received_up_to(ctx: &TaskContext, end: &LogEnd) -> Option<GtidSet> {
+    let topology = ctx.snapshot.borrow().topology.record()?.clone();
+    let own_uuid = &topology.members.get(&ctx.config.name)?.server_uuid;
+
+    let mut requests = FuturesUnordered::new();
+    for name in &topology.durability.sync {
+        let replica = ctx.target.at(&topology.members.get(name)?.address).ok()?;
+        requests.push(await_receipt(ctx, replica, own_uuid, end));
+    }
+    timeout(RECEIPT_TIMEOUT, requests.next()).await.ok()?
+}
+
+/// Waits until `replica` has read the log of `source_uuid` up to `end`, and returns what it has from that server.
+async fn await_receipt(ctx: &TaskContext, replica: Target, source_uuid: &str, end: &LogEnd) -> GtidSet {
+    let mut replica = Control::new(replica, control_settings(&ctx.config));
+    loop {
+        // MySQL copies the retrieved set before the position, so only a second reading is certain to be complete.
+        if let Ok(Some(channel)) = replica.channel().await
+            && channel.source_uuid == source_uuid
+            && channel.read_log == end.name
+            && channel.read_position >= end.position
+            && let Ok(position) = replica.position().await
+        {
+            return channel.retrieved.union(&position.received().of_server(source_uuid));
+        }
+        sleep(RECEIPT_POLL).await;
+    }
 }
 
 /// Runs `work` on another thread. `None` if it takes longer than `limit`.

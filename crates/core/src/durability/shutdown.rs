@@ -5,9 +5,8 @@ use super::bypass;
 use crate::context::Context;
 use crate::decision::Outcome;
 use crate::model::action::{Op, Purpose};
-use crate::model::facts::ack_senders;
 use crate::model::reason::Reason;
-use crate::model::records::{Bypass, Durability, Role};
+use crate::model::records::{Bypass, Role};
 use crate::model::server::ShutdownLog;
 
 /// Raises the floor to all that the last writer had logged when it shut down. This precedes the release of its lease.
@@ -30,7 +29,7 @@ pub(crate) fn record(ctx: &Context<'_>) -> Option<Outcome> {
             next.durability.floor = durability.floor.union(gtids);
             vec![Op::set_topology(next, topology.version)]
         }
-        ShutdownLog::Unreadable if durability.is_enforced() && !had_replicas(ctx, durability) => {
+        ShutdownLog::Unreadable if durability.is_enforced() => {
             bypass::record(ctx, topology, ctx.me(), Bypass::Shutdown)
         }
         _ => return None,
@@ -40,15 +39,4 @@ pub(crate) fn record(ctx: &Context<'_>) -> Option<Outcome> {
     let role = if ctx.leased() { Role::Primary } else { Role::Replica };
     let outcome = Outcome::wait(role, Reason::MysqlDown, text);
     Some(outcome.write(Purpose::Members, ops).urgent())
-}
-
-/// Returns whether the last reading showed enough replicas, and a heartbeat had just returned. A shutdown ends their
-/// connections only after the clients'.
-fn had_replicas(ctx: &Context<'_>, durability: &Durability) -> bool {
-    let (Some((facts, read_at)), Some(heartbeat)) = (&ctx.view.server.facts, &ctx.view.server.heartbeat) else {
-        return false;
-    };
-
-    let is_recent = read_at.since(heartbeat.sent) <= ctx.view.config.heartbeat_interval * 2;
-    is_recent && durability.is_enough(ack_senders(&facts.dump_threads).len())
 }

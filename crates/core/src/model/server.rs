@@ -34,9 +34,9 @@ pub struct SavedRelayLog {
 /// The binary log of a primary that has shut down.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ShutdownLog {
-    /// Its transactions, up to the last one that is not a heartbeat.
+    /// Its transactions, at least up to the last one that is not a heartbeat.
     Read(GtidSet),
-    /// It is encrypted or damaged.
+    /// It is damaged, or it is encrypted and no replica has received all of it.
     Unreadable,
 }
 

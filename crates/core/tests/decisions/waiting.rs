@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use fixtures::world::{NOW, World, beat_at, gtids, names, primary, write};
+use fixtures::world::{NOW, World, gtids, names, primary, write};
 use mysql_ha_core::admin::degrade;
 use mysql_ha_core::context::Context;
 use mysql_ha_core::decision::Decision;
@@ -191,9 +191,8 @@ fn the_lease_is_released_only_after_the_floor_covers_the_log() {
 }
 
 #[test]
-fn an_unreadable_log_needs_the_last_writer_if_commits_were_waiting() {
-    let mut world =
-        shut_down(ShutdownLog::Unreadable).with(|w| w.view.server.heartbeat = Some(beat_at(NOW - SECOND * 5)));
+fn an_unreadable_log_needs_the_last_writer() {
+    let mut world = shut_down(ShutdownLog::Unreadable);
     let recorded = written(&world.step());
     assert_eq!(recorded.durability.bypass, Some(Bypass::Shutdown));
 

@@ -75,7 +75,7 @@ impl fmt::Display for Bypass {
                 "waiting commits kept the replicas from attaching, so the agent disconnected the clients and let those \
                  commits finish"
             }
-            Self::Shutdown => "the primary shut down without enough replicas, which confirms the commits that wait",
+            Self::Shutdown => "the primary has shut down, and no replica is known to have the end of its binary log",
             Self::BrokenHistory => "no replica has the primary's data until one is cloned",
             Self::Unknown => "the primary's commits may not have waited for a replica",
         })
