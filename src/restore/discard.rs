@@ -199,10 +199,10 @@ async fn check_restored(restorer: &mut Restorer<'_>) -> Result<Restore, RestoreE
     rules::check_replica(&cluster, name)?;
     check_at_target(restorer, &restore).await?;
 
-    let must_not_degrade = findings::topology(&cluster)?.is_lossless() && restorer.config.degrade.is_forbidden();
+    let must_not_degrade = findings::topology(&cluster)?.is_lossless() && restorer.config.degrade.allow_times == 0;
     if must_not_degrade && !restorer.options.allow_degraded {
-        let problem = "degrade.allow_times is 0, but commits would wait for no replica until the first clone ends";
-        return Err(RestoreError::obstacle(problem, "add --allow-degraded"));
+        let problem = format!("until the first clone ends, new writes would exist only on {name}");
+        return Err(RestoreError::obstacle(problem, "to accept that, add --allow-degraded"));
     }
 
     if let Some(xid) = restorer.server.prepared_transactions().await?.first() {

@@ -45,7 +45,7 @@ impl OtherMember {
     }
 }
 
-/// Checks whether each other member can be cloned from this one. Without `--allow-degraded`, all must pass.
+/// Checks whether each other member can be cloned from this one. Without `--allow-no-failover`, all must pass.
 pub(super) async fn check_others(restorer: &Restorer<'_>) -> Result<Vec<OtherMember>, RestoreError> {
     let cluster = restorer.cluster();
     let topology = findings::topology(&cluster)?;
@@ -62,8 +62,8 @@ pub(super) async fn check_others(restorer: &Restorer<'_>) -> Result<Vec<OtherMem
             server_uuid: member.server_uuid.clone(),
             obstacle,
         };
-        if other.obstacle.is_some() && !restorer.options.allow_degraded {
-            let hint = format!("fix that, or add --allow-degraded and clone {name} later");
+        if other.obstacle.is_some() && !restorer.options.allow_no_failover {
+            let hint = format!("fix that, or add --allow-no-failover and clone {name} later");
             return Err(RestoreError::obstacle(
                 format!("going back would {}", other.describe()),
                 hint,

@@ -99,7 +99,7 @@ def a_restore_takes_the_cluster_back(cluster):
     # Some of these writes are discarded on purpose.
     with Workload(cluster) as workload:
         with restored_before_a_mistake(cluster, documented("docker compose exec", "restore"), shell) as replica:
-            cluster.agent("restore", "--discard-later-writes", on=replica)
+            cluster.agent("restore", "--discard-later-writes", "--allow-degraded", on=replica)
         cluster.settle()
         assert not workload.two_writers, workload.two_writers
 

@@ -252,14 +252,23 @@ fn going_back_spares_a_primary_that_cannot_step_down() {
         );
 
         let mut holder = db1.hold("LOCK TABLES app.audit WRITE").await;
-        is_refused(cluster, "--discard-later-writes", "app.audit cannot be read").await;
+        is_refused(cluster, "--discard-later-writes", "add --allow-degraded").await;
+        is_refused(
+            cluster,
+            "--discard-later-writes --allow-degraded",
+            "app.audit cannot be read",
+        )
+        .await;
 
         // The comparison does not read a table that is newer than the target.
         let lock_another = "UNLOCK TABLES; CREATE TABLE app.later (id INT PRIMARY KEY); LOCK TABLES app.later WRITE";
         for statement in lock_another.split("; ") {
             holder.query_drop(statement).await.expect("the session is open");
         }
-        let stderr = restore(cluster, "--discard-later-writes").await.expect_code(1).stderr;
+        let stderr = restore(cluster, "--discard-later-writes --allow-degraded")
+            .await
+            .expect_code(1)
+            .stderr;
         assert!(
             stderr.contains("db1 has not stepped down") && stderr.contains("called off"),
             "{stderr}"

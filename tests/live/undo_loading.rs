@@ -158,12 +158,25 @@ fn what_the_agent_cannot_see_is_not_compared() {
         shell(db1, &format!("touch login; {DUMP} --skip-routines > whole"));
         restore(cluster, "--from @whole --backup-only").await.expect_code(0);
 
-        let stderr = restore(cluster, "--discard-later-writes").await.expect_code(5).stderr;
+        let stderr = restore(cluster, "--discard-later-writes --allow-degraded")
+            .await
+            .expect_code(5)
+            .stderr;
         let (_, grant) = stderr.split_once("run on the primary: ").expect(&stderr);
         db1.execute(&[grant.lines().next().expect("it has a line")]).await;
 
-        is_refused(cluster, "--discard-later-writes", "procedure app.p is missing").await;
-        is_refused(cluster, "--discard-later-writes --dry-run", "without --routines").await;
+        is_refused(
+            cluster,
+            "--discard-later-writes --allow-degraded",
+            "procedure app.p is missing",
+        )
+        .await;
+        is_refused(
+            cluster,
+            "--discard-later-writes --allow-degraded --dry-run",
+            "without --routines",
+        )
+        .await;
         restore(cluster, "--rejoin").await.expect_code(0);
         assert_eq!(bed.end().await.1.first_error(), None);
     });
@@ -326,7 +339,10 @@ fn later_statements_explain_only_what_they_have_changed() {
         .await;
         restore(cluster, "--from @edited --backup-only").await.expect_code(0);
 
-        let stderr = restore(cluster, "--discard-later-writes").await.expect_code(5).stderr;
+        let stderr = restore(cluster, "--discard-later-writes --allow-degraded")
+            .await
+            .expect_code(5)
+            .stderr;
         let findings = "target: account 'shop'@'%' has another password or other privileges; schema gone is missing; \
              table shop.child has other values; table shop.mood may have other labels; \
              view shop.edited has another definition; view shop.price is as a discarded statement has defined it. Likely";

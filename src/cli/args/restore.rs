@@ -81,11 +81,11 @@ pub struct RestoreArgs {
     #[arg(long, conflicts_with_all = LOADING, conflicts_with_all = ["rejoin", "clone"], help_heading = CHOOSE)]
     discard_later_writes: bool,
 
-    /// Turn semi-sync off if commits need this replica, as in a pair; go back even if a member cannot be cloned
+    /// Turn semi-sync off if commits need this replica, as in a pair, or until the first clone after going back
     #[arg(long)]
     allow_degraded: bool,
 
-    /// Go on even if no failover would work without this replica
+    /// Go on even if no failover would work without this replica; go back even if a member cannot be cloned
     #[arg(long)]
     allow_no_failover: bool,
 

@@ -405,7 +405,7 @@ async fn rejoin(cluster: &Cluster, host: &Host, case: Case<'_>) {
 
 /// Returns whether `--discard-later-writes` accepts the restored data. It must refuse it if a value is wrong.
 async fn may_discard(cluster: &Cluster, host: &Host, case: Case<'_>, expected: &Expected) -> bool {
-    let plan = restore(cluster, host, "--discard-later-writes --dry-run").await;
+    let plan = restore(cluster, host, "--discard-later-writes --allow-degraded --dry-run").await;
     if plan.code == 0 || case.is_exact() {
         assert_has(host, &expected.contents).await;
 
@@ -423,7 +423,7 @@ async fn may_discard(cluster: &Cluster, host: &Host, case: Case<'_>, expected: &
         return true;
     }
 
-    let refusal = restore(cluster, host, "--discard-later-writes")
+    let refusal = restore(cluster, host, "--discard-later-writes --allow-degraded")
         .await
         .expect_code(5)
         .stderr;
@@ -440,7 +440,7 @@ async fn may_discard(cluster: &Cluster, host: &Host, case: Case<'_>, expected: &
 }
 
 async fn discard(cluster: &Cluster, host: &Host, writer: Writer, expected: &Expected) {
-    let plan = restore(cluster, host, "--discard-later-writes --dry-run")
+    let plan = restore(cluster, host, "--discard-later-writes --allow-degraded --dry-run")
         .await
         .expect_code(0)
         .stdout;
@@ -448,7 +448,7 @@ async fn discard(cluster: &Cluster, host: &Host, writer: Writer, expected: &Expe
     if plan.contains("restart mysqld") {
         // These servers have no supervisor.
         assert!(
-            restore(cluster, host, "--discard-later-writes")
+            restore(cluster, host, "--discard-later-writes --allow-degraded")
                 .await
                 .expect_code(1)
                 .stderr
@@ -463,7 +463,9 @@ async fn discard(cluster: &Cluster, host: &Host, writer: Writer, expected: &Expe
     writer.wait_for_acknowledged(1).await;
     assert_eq!(writer.so_far().first_error(), None);
 
-    restore(cluster, host, "--discard-later-writes").await.expect_code(0);
+    restore(cluster, host, "--discard-later-writes --allow-degraded")
+        .await
+        .expect_code(0);
     writer.wait_for_acknowledged(1).await;
     let mut written = writer.stop().await;
     let history = cluster.subcommand("db1", &["history", "--last", "1"]).await.stdout;

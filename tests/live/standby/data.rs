@@ -363,7 +363,7 @@ fn a_standby_does_not_bring_back_what_a_restore_has_discarded() {
             "restore --from {}/backup.sql --backup-only --defaults-file /dev/null",
             db1.folder.display()
         );
-        let discard = "restore --discard-later-writes --defaults-file /dev/null";
+        let discard = "restore --discard-later-writes --allow-degraded --defaults-file /dev/null";
         assert!(
             command(west, discard)
                 .await

@@ -122,7 +122,7 @@ async fn cluster_goes_back_to_before_a_dropped_table() {
     );
     run(db3, "systemctl stop mysql-ha-agent mysql-ha-guard");
     for _ in 0..2 {
-        println!("{}", run(db2, &format!("{} --allow-degraded", go_back.trim_end())));
+        println!("{}", run(db2, &format!("{} --allow-no-failover", go_back.trim_end())));
     }
     run(
         db3,
