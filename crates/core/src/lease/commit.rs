@@ -118,30 +118,34 @@ impl Operation for Commit {
         };
 
         // Our transaction got no response, so infer its outcome from the node.
-        let not_applied = || Outcome::NotDone {
-            why: self.unanswered.clone().context("the lease update was not applied"),
-        };
-        let outcome = match result {
+        let is_unchanged = match result {
             Ok(Some(node)) if node.is(record, *version) => {
                 keeper.report(Event::CommitConfirmed);
-                confirmed_outcome(&self.ops)
+                let outcome = confirmed_outcome(&self.ops);
+                return self.on_write(keeper, outcome, now);
             }
-            // The node still has the previous version, or is still missing, so nothing was written.
-            Ok(Some(node)) if node.version == version - 1 => not_applied(),
-            Ok(None) if *version == 0 => not_applied(),
-            // The read failed, or another agent has written since, possibly after our write.
-            _ => return Step::Done(Outcome::Unknown { why: self.unanswered }),
+            Ok(Some(node)) => node.version == version - 1,
+            Ok(None) => *version == 0,
+            Err(_) => false,
         };
+        if !is_unchanged {
+            // The read failed, or another agent has written since, possibly after our write.
+            return Step::Done(Outcome::Unknown { why: self.unanswered });
+        }
 
-        self.on_write(keeper, outcome, now)
+        keeper.mark_unseen();
+        Step::Done(Outcome::NotDone {
+            why: self.unanswered.context("the lease update was not applied"),
+        })
     }
 
     fn on_write(self, keeper: &mut Keeper, outcome: Outcome, _: Moment) -> Step<Self> {
         match &outcome {
             Outcome::Done { .. } => keeper.confirm(),
+            // After an unseen write, the conflict may be with ourselves. The next renewal reads the node.
             Outcome::Rejected {
                 path: Path::Lease, why, ..
-            } if keeper.confirmed().is_some() => {
+            } if keeper.confirmed().is_some() && !keeper.has_unseen() => {
                 keeper.lose(why.message().context("lease"));
             }
             Outcome::Rejected { .. } | Outcome::NotDone { .. } => keeper.discard(),

@@ -5,7 +5,8 @@
 //!
 //! Only the node's version reveals a takeover, since a recreated `master` has version 0 again
 //! (`docs/internals/hazards.md#1-stale-renewal`). Each attempt has a unique sequence number, so after a lost reply the
-//! node shows which attempt was applied.
+//! node shows which attempt was applied. An attempt that the node does not show may still land, until another write has
+//! used up the version that it requires (`docs/internals/hazards.md#20-ambiguous-write`).
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -119,7 +120,7 @@ pub(super) enum Resolved {
     Acquired,
     /// It updated the lease that we held.
     Applied,
-    /// It was not applied, and no longer can be.
+    /// It has not been applied so far.
     NotApplied,
     /// The lease was taken over, deleted or released.
     Lost(Message),
@@ -135,6 +136,8 @@ pub struct Keeper {
     confirmed: Option<Attempt>,
     /// A later write whose outcome is unknown.
     pending: Option<Attempt>,
+    /// The unanswered writes since `confirmed` that a read has not shown. At most one of them can still land.
+    unseen: Vec<Attempt>,
     events: VecDeque<Event>,
 }
 
@@ -147,6 +150,7 @@ impl Keeper {
             directory,
             confirmed: None,
             pending: None,
+            unseen: Vec::new(),
             events: VecDeque::new(),
         }
     }
@@ -157,15 +161,19 @@ impl Keeper {
     /// window therefore applies as soon as it is sent.
     pub fn lease(&self) -> Option<LocalLease> {
         let confirmed = self.confirmed.as_ref()?;
-        let latest = self.pending.as_ref().unwrap_or(confirmed);
-        if !self.is_ours(&latest.record) {
-            return None;
+        let mut until = confirmed.until();
+        let mut failsafe_window_ms = confirmed.record.failsafe_window_ms;
+        for attempt in self.pending.iter().chain(&self.unseen) {
+            if !self.is_ours(&attempt.record) {
+                return None;
+            }
+            until = until.min(attempt.until());
+            failsafe_window_ms = failsafe_window_ms.min(attempt.record.failsafe_window_ms);
         }
 
-        let failsafe_window_ms = u64::min(confirmed.record.failsafe_window_ms, latest.record.failsafe_window_ms);
         Some(LocalLease {
             epoch: confirmed.record.epoch,
-            until: confirmed.until().min(latest.until()),
+            until,
             writes_enabled: confirmed.record.writes_enabled,
             inherited: false,
             failsafe_window: Duration::from_millis(failsafe_window_ms),
@@ -218,7 +226,28 @@ impl Keeper {
     pub(super) fn confirm(&mut self) {
         if let Some(attempt) = self.pending.take() {
             self.confirmed = self.is_ours(&attempt.record).then_some(attempt);
+            self.unseen.clear();
         }
+    }
+
+    /// Records that a read has not shown the pending write.
+    pub(super) fn mark_unseen(&mut self) {
+        // Without a lease, a late claim only leaves a `master` node, which the controller removes.
+        let attempt = self.pending.take().filter(|_| self.confirmed.is_some());
+        self.unseen.extend(attempt);
+    }
+
+    /// Returns whether an earlier write may have changed the node's version unnoticed.
+    pub(super) fn has_unseen(&self) -> bool {
+        !self.unseen.is_empty()
+    }
+
+    /// Confirms the unseen write that `node` shows. `None` if it shows none.
+    pub(super) fn resolve_unseen(&mut self, node: Option<&LeaseNode>) -> Option<Resolved> {
+        let node = node?;
+        let landed = self.unseen.iter().find(|write| node.is(&write.record, write.version))?;
+        self.pending = Some(landed.clone());
+        Some(self.resolve_as_applied())
     }
 
     /// Records that the pending write was not applied.
@@ -230,21 +259,26 @@ impl Keeper {
     pub(super) fn lose(&mut self, why: Message) {
         self.confirmed = None;
         self.pending = None;
+        self.unseen.clear();
         self.report(Event::Lost(why));
     }
 
     /// Resolves the pending write from the node that was read after it.
-    ///
-    /// A write that is not visible now can no longer be applied. ZooKeeper executes a session's calls in order, and
-    /// rejects those sent through a server that the session has left.
     pub(super) fn resolve(&mut self, node: Option<&LeaseNode>) -> Resolved {
-        let Some(pending) = &self.pending else {
+        let Some(pending) = self.pending.clone() else {
             return Resolved::NotApplied;
         };
 
         let was_applied = node.is_some_and(|node| node.is(&pending.record, pending.version));
         if was_applied {
             return self.resolve_as_applied();
+        }
+
+        // An earlier write has used up the version that the pending one requires.
+        match self.resolve_unseen(node) {
+            Some(Resolved::Lost(why)) => return Resolved::Lost(why),
+            Some(_) => return Resolved::NotApplied,
+            None => {}
         }
 
         if let Some(confirmed) = &self.confirmed {
@@ -261,7 +295,7 @@ impl Keeper {
             }
         }
 
-        self.discard();
+        self.mark_unseen();
         Resolved::NotApplied
     }
 

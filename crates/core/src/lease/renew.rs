@@ -64,7 +64,7 @@ pub enum Renewal {
         /// Why no response arrived.
         why: Message,
     },
-    /// Definitely not applied. The lease stays valid until it expires.
+    /// Not applied so far. The lease stays valid until it expires.
     NotDone {
         /// What prevented the renewal.
         why: Message,
@@ -335,6 +335,14 @@ impl Operation for Renew {
             }
         };
         let node = node.as_ref();
+
+        if matches!(self.reading, Reading::Takeover | Reading::Conflict) {
+            match keeper.resolve_unseen(node) {
+                Some(Resolved::Lost(why)) => return Step::Done(Renewal::Lost { why }),
+                Some(_) => return self.send(keeper, now),
+                None => {}
+            }
+        }
 
         match &self.reading {
             Reading::EarlierWrite => match keeper.resolve(node) {

@@ -410,8 +410,31 @@ fn release_suspends_the_lease_until_it_is_known_to_have_failed() {
     ));
     assert_eq!(keeper.lease(), None);
     let renewal = expect_read(renew(&mut keeper, CONNECTION, at(200)));
-    expect_write(renewal.on_read(&mut keeper, Ok(Some(before)), at(300)));
-    assert_eq!(until(&keeper), Some(at(9_800)));
+    let (renewal, _) = expect_write(renewal.on_read(&mut keeper, Ok(Some(before)), at(300)));
+    assert_eq!(keeper.lease(), None, "the release may still land");
+    expect_done(renewal.on_write(&mut keeper, applied(), at(310)));
+    assert_eq!(until(&keeper), Some(at(10_100)));
+}
+
+#[test]
+fn renewal_that_lands_after_its_read_keeps_the_lease() {
+    let conflict = || Outcome::Rejected {
+        op: 1,
+        path: Path::Lease,
+        why: Refusal::BadVersion,
+    };
+    for next_outcome in [conflict(), unanswered()] {
+        let (mut keeper, before) = holder();
+        let (renewal, landed) = expect_write(renew(&mut keeper, CONNECTION, at(1_000)));
+        let renewal = expect_read(renewal.on_write(&mut keeper, unanswered(), at(1_300)));
+        expect_done(renewal.on_read(&mut keeper, Ok(Some(before)), at(1_400)));
+
+        let (next, _) = expect_write(renew(&mut keeper, CONNECTION, at(2_000)));
+        let next = expect_read(next.on_write(&mut keeper, next_outcome, at(2_100)));
+        let _ = next.on_read(&mut keeper, Ok(Some(landed)), at(2_200));
+        assert_eq!(until(&keeper), Some(at(10_800)));
+        assert_eq!(keeper.poll_event(), None);
+    }
 }
 
 /// The controller builds a release from its snapshot, which may predate the last renewal.

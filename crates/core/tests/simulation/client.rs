@@ -151,10 +151,13 @@ impl World {
         let network = if is_renewal { 0 } else { self.latency(WRITE) };
         let apply_at = t + network + self.delay(1, if slow { OP_TIMEOUT * 3 } else { 20 });
         let reply_at = apply_at + self.delay(1, 20);
-        // ZooKeeper executes a session's calls in order.
+        // ZooKeeper executes a session's calls in order. But a server that lags can answer a read before a write that
+        // went through another server is committed.
+        let can_overtake = matches!(request, Request::ReadLease) && self.faults && self.more.percent(50);
         let apply_at = self.agents[i]
             .calls
             .iter()
+            .filter(|_| !can_overtake)
             .map(|call| call.apply_at)
             .fold(apply_at, u64::max);
         let reply_at = reply_at.max(apply_at + 1);

@@ -253,6 +253,12 @@ impl World {
         while let Some(event) = self.agents[i].keeper.poll_event() {
             if let Event::Lost(why) = event {
                 self.log(i, format!("the lease is lost: {why}"));
+                let to_itself = format!("{} holds the lease", self.agents[i].config.name);
+                let is_foreign = self.lease().is_some_and(|lease| lease.sent.is_none());
+                assert!(
+                    is_foreign || !why.text().starts_with(&to_itself),
+                    "the lease was lost to its holder"
+                );
             }
         }
         let (operation, request) = match step {

@@ -194,7 +194,9 @@ fn late_removal_of_a_stray_master_spares_the_next_holder() {
     let removal_is_in_transit = |w: &World| w.is_in_transit(DB1, |op| matches!(op, Op::Delete(Path::Master, _)));
     run(lossless, |w| {
         // A foreign write makes db1 lose the lease while it still owns `master`.
-        w.write(Path::Lease, Record::Lease(w.lease().unwrap().clone()));
+        let mut foreign = w.lease().unwrap().clone();
+        foreign.sent = None;
+        w.write(Path::Lease, Record::Lease(foreign));
         w.run_until("db1 has lost the lease", |w| w.agents[DB1].lease.is_none());
         w.hosts[DB1].calls_delayed = true;
         w.run_until("db1 removes its master node", removal_is_in_transit);
