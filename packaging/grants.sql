@@ -68,4 +68,5 @@ ALTER USER 'agent'@'%' DEFAULT ROLE 'mysql_ha_agent';
 -- that a dead replica can be evicted.
 CREATE USER IF NOT EXISTS 'repl'@'%' IDENTIFIED BY '@REPL_PASSWORD@';
 ALTER USER 'repl'@'%' PASSWORD EXPIRE NEVER;
-GRANT REPLICATION SLAVE ON *.* TO 'repl'@'%';
+-- CONNECTION_ADMIN: stay connected under the offline_mode of a fence, so that a stall ends without a new login.
+GRANT REPLICATION SLAVE, CONNECTION_ADMIN ON *.* TO 'repl'@'%';

@@ -185,7 +185,16 @@ async fn replication_account(config: &Config, report: &mut Report, facts: &Serve
             let granted = grants.has("REPLICATION SLAVE");
             let lacks = if granted { "" } else { " but lacks REPLICATION SLAVE" };
             let message = format!("{} can log in at {address}{lacks}", replication.user);
-            report.must(RULE, granted, message, HINT);
+            if granted && !grants.has("CONNECTION_ADMIN") {
+                let message = format!("{message}, but lacks CONNECTION_ADMIN: a fence in a stall would disconnect it");
+                let hint = format!(
+                    "on the primary, run GRANT CONNECTION_ADMIN ON *.* TO {}",
+                    replication.user
+                );
+                report.should(RULE, false, message, &hint);
+            } else {
+                report.must(RULE, granted, message, HINT);
+            }
 
             readiness::password_expiry("replication-password", &mut conn, report).await;
         }

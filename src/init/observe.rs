@@ -252,8 +252,8 @@ pub(super) async fn accounts(
         let agent_account_works = accounts.get(&config.mysql.user) == Some(&Account::Ready);
         let target = account(config, own_target(config).location().clone(), user, password);
         let state = match grants::of_session(&mut LazyConnection::new(target), STATEMENT_TIMEOUT).await {
-            // `grants.sql` gives both kinds of account this privilege, at the end.
-            Ok(grants) if grants.has("REPLICATION SLAVE") => Account::Ready,
+            // `grants.sql` gives both kinds of account these privileges, at the end.
+            Ok(grants) if grants.has("REPLICATION SLAVE") && grants.has("CONNECTION_ADMIN") => Account::Ready,
             Ok(_) => Account::Incomplete,
             // The socket has no TLS. `init` adds the requirement last, and only once the agent's account works.
             Err(MysqlError::AccessDenied { .. }) if requires_tls && agent_account_works => Account::Ready,

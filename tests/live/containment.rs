@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless};
+use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, two_leases_pass};
 use support::{Cluster, Follow, Host, Kind, Writer, WriterOptions, run, wait_for};
 
 /// Waits until the agent or the guard has logged a containment.
@@ -25,7 +25,7 @@ fn privileged_clients_of_a_replaced_primary_get_no_acknowledgement() {
         sandbox.require_namespaces();
         let bed = TestBed::start(&sandbox, lossless().default_timing().standalone()).await;
         let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
-        db1.execute(&["GRANT CONNECTION_ADMIN ON *.* TO app, repl"]).await;
+        db1.execute(&["GRANT CONNECTION_ADMIN ON *.* TO app"]).await;
         let stubborn = Writer::start(
             cluster,
             WriterOptions {
@@ -132,6 +132,43 @@ fn replicas_with_a_long_retry_interval_return_after_a_containment() {
         bed.cluster.members[0].resume(Kind::Zookeeper);
         bed.writer.wait_for_acknowledged(20).await;
         at_rest(&bed.cluster, "db1").await;
+        bed.end().await;
+    });
+}
+
+/// A new login takes seconds on a link that loses packets.
+#[test]
+#[ignore = "needs root"]
+fn replicas_stay_connected_through_a_containment() {
+    const DUMP_THREADS: &str = "SELECT GROUP_CONCAT(ID ORDER BY ID) FROM performance_schema.processlist \
+                                WHERE COMMAND LIKE 'Binlog Dump%'";
+
+    run("contained_replicas", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, lossless().default_timing().standalone()).await;
+        let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
+        let replicas = &cluster.hosts[1..];
+        let before = (epoch(cluster).await, db1.value::<String>(DUMP_THREADS).await);
+
+        cluster.members[0].pause(Kind::Zookeeper);
+        replicas.iter().for_each(|replica| replica.pause(Kind::Mysqld));
+        is_contained(db1, Kind::Agent).await;
+        replicas.iter().for_each(|replica| replica.resume(Kind::Mysqld));
+        wait_for(
+            "the replicas' acknowledgement lets read-only take effect",
+            LIMIT,
+            async || {
+                let is_read_only: bool = db1.value("SELECT @@global.read_only").await;
+                is_read_only.ok_or("not yet".to_owned())
+            },
+        )
+        .await;
+
+        two_leases_pass().await;
+        cluster.members[0].resume(Kind::Zookeeper);
+        bed.writer.wait_for_acknowledged(20).await;
+        at_rest(cluster, "db1").await;
+        assert_eq!((epoch(cluster).await, db1.value(DUMP_THREADS).await), before);
         bed.end().await;
     });
 }

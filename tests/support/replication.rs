@@ -38,7 +38,7 @@ impl Cluster {
         for host in &self.hosts {
             let user = self.options.account(&host.name);
             let create = format!("CREATE USER {user} IDENTIFIED BY 'repl-secret'");
-            let grant = format!("GRANT REPLICATION SLAVE ON *.* TO {user}");
+            let grant = format!("GRANT REPLICATION SLAVE, CONNECTION_ADMIN ON *.* TO {user}");
             self.hosts[0].execute(&[&create, &grant]).await;
         }
     }

@@ -136,6 +136,8 @@ impl Plan {
                 Ok(Change::Skip)
             }
             Some(Account::Foreign) => self.change_for_foreign(input, account),
+            // A run on the primary completes it.
+            Some(Account::Incomplete) if self.role == Role::Member && !self.is_primary(input) => Ok(Change::Skip),
             Some(Account::Incomplete) | None => {
                 if self.is_primary(input) || self.role == Role::NotYetReplicating {
                     return Ok(Change::Create);

@@ -258,7 +258,7 @@ impl Host {
             ["CREATE", "USER", ..] => {
                 self.accounts.entry(quoted).or_insert(Account::Incomplete);
             }
-            ["ALTER", "USER", _, "DEFAULT", ..] | ["GRANT", "REPLICATION", "SLAVE", ..] => {
+            ["ALTER", "USER", _, "DEFAULT", ..] | ["GRANT", "REPLICATION", "SLAVE,", ..] => {
                 self.accounts.insert(quoted, Account::Ready);
             }
             ["INSTALL", "PLUGIN", name, ..] => {

@@ -315,7 +315,7 @@ mod tests {
         insta::assert_snapshot!(replication_account("repl_db2", "secret").join("\n"), @r"
         CREATE USER IF NOT EXISTS 'repl_db2'@'%' IDENTIFIED BY 'secret'
         ALTER USER 'repl_db2'@'%' PASSWORD EXPIRE NEVER
-        GRANT REPLICATION SLAVE ON *.* TO 'repl_db2'@'%'
+        GRANT REPLICATION SLAVE, CONNECTION_ADMIN ON *.* TO 'repl_db2'@'%'
         ");
     }
 

@@ -21,14 +21,15 @@ pub(crate) const SYSTEM_USERS: [&str; 5] = [
     "mysql.sys",
 ];
 
-/// The accounts that have `REPLICATION SLAVE`, and no privilege on data, other accounts or the server.
+/// The accounts that have `REPLICATION SLAVE`, and no more than `packaging/grants.sql` gives a replication account.
 const ONLY_REPLICATE: &str = "SELECT User, Host FROM mysql.user WHERE Repl_slave_priv = 'Y' \
      AND 'Y' NOT IN (Select_priv, Insert_priv, Update_priv, Delete_priv, Create_priv, Drop_priv, Alter_priv, \
      Index_priv, Execute_priv, Trigger_priv, Event_priv, Create_view_priv, Create_routine_priv, Alter_routine_priv, \
      Create_user_priv, Grant_priv, Super_priv, Reload_priv, Shutdown_priv, Process_priv, File_priv) \
      AND (User, Host) NOT IN (SELECT User, Host FROM mysql.db \
      UNION SELECT User, Host FROM mysql.tables_priv UNION SELECT User, Host FROM mysql.procs_priv \
-     UNION SELECT User, Host FROM mysql.global_grants UNION SELECT TO_User, TO_Host FROM mysql.role_edges)";
+     UNION SELECT User, Host FROM mysql.global_grants WHERE PRIV <> 'CONNECTION_ADMIN' \
+     UNION SELECT TO_User, TO_Host FROM mysql.role_edges)";
 
 /// The [`Object::subject`] of an account's password. That of its options and privileges is empty.
 pub(crate) const PASSWORD: &str = "password";

@@ -5,7 +5,7 @@
 //! | a new write, whatever its account | the pending read-only statement, which it queues behind |
 //! | a commit that needs an acknowledgement | the election, which leaves too few replicas to give one |
 //! | any other commit, or an open transaction | `KILL`, which closes the socket even if the thread cannot end |
-//! | ordinary readers, and replicas | `offline_mode` |
+//! | ordinary readers | `offline_mode` |
 //!
 //! [`Inspection`] is the proof. It reads only `performance_schema`, in memory, because the disk may be what hangs.
 //! [`disconnect`] and [`go_offline`] run on another connection, because `offline_mode` takes long on a busy server

@@ -9,9 +9,9 @@
 //! 4. `fencing.command` (85%) runs if configured.
 //! 5. SIGKILL (100%) follows if mysqld still runs. The remaining time is for confirming its exit.
 //!
-//! Read-only comes first because `offline_mode` also disconnects the replicas. A commit in flight would then never be
-//! acknowledged, would block read-only, and would have to be rewound after a failover. On a busy 9.7 primary nearly
-//! every fence ended that way. Read-only is safe as a first step, because it never releases an unacknowledged commit.
+//! Read-only comes first, so that commits in flight can still return. `offline_mode` also disconnects a replica that
+//! lacks CONNECTION_ADMIN, and such a commit would then block read-only for good. Read-only is safe as a first step,
+//! because it never releases an unacknowledged commit.
 //!
 //! The later steps must disconnect a waiting client before anything can release its commit
 //! (`docs/internals/hazards.md#10-released-commits`). A step that ends early passes its time to the next. If the mysqld

@@ -14,7 +14,7 @@ use crate::records::ownership::{master_of, next_lease, own_master, write_lease};
 use crate::records::topology;
 
 /// Recreates `master` if ZooKeeper returns without it, or with the one from our previous session. Only the current
-/// epoch's primary does so, and only while it may still write or is contained. Rewriting `topology` invalidates the
+/// epoch's primary does so, and only while it may still write, or was fenced only for its lease. Rewriting `topology` invalidates the
 /// votes and claims of any election in progress (`docs/internals/hazards.md#3-stale-votes`).
 pub(crate) fn after_outage(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
     let (_, session_timeout) = ctx.connected()?;
@@ -34,7 +34,7 @@ pub(crate) fn after_outage(ctx: &Context<'_>, local: &LocalState) -> Option<Outc
 
     let in_failsafe = lease.paused.is_none() && lease.failsafe_window_ms > 0 && ctx.may_write() && ctx.writable();
     let is_contained = containment::is_waiting(ctx, local.may_still_commit(ctx));
-    if !in_failsafe && !is_contained {
+    if !in_failsafe && !is_contained && !is_fenced_for_lease(ctx, local) {
         return None;
     }
 
@@ -51,6 +51,23 @@ pub(crate) fn after_outage(ctx: &Context<'_>, local: &LocalState) -> Option<Outc
     let text = "ZooKeeper is available again; recreating the master node in the same epoch";
     let outcome = Outcome::wait(Role::Primary, Reason::Failsafe, text);
     Some(outcome.write(Purpose::RecreateMaster, ops).urgent())
+}
+
+/// Returns whether the mysqld that was writable in this epoch has been read-only only since its lease ended, and its
+/// commits need replicas. An election would have the same result, but would make those replicas log in again.
+fn is_fenced_for_lease(ctx: &Context<'_>, local: &LocalState) -> bool {
+    let server = &ctx.view.server;
+    let is_same_process = local.writable_incarnation.is_some() && !local.has_restarted(ctx);
+    let has_held_lease = ctx.view.lease.as_ref().is_some_and(|lease| !lease.inherited);
+    let needs_replicas = ctx.topology().is_some_and(|node| node.record.durability.is_enforced());
+
+    server.fence.completed() == Some(Reason::LeaseLost)
+        && !server.manually_fenced
+        && ctx.healthy()
+        && ctx.is_active_side()
+        && is_same_process
+        && has_held_lease
+        && needs_replicas
 }
 
 /// Returns the transaction that replaces our predecessor's `master`, if any, and renews the lease. The versions ensure

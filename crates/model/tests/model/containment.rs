@@ -1,14 +1,15 @@
 //! Model checks of containment (`docs/internals/protocol.md#containment`).
 //!
 //! The other models have a primary that is read-only when its lease ends. This one has the sessions that can prevent
-//! that: two clients with one transaction each, which `offline_mode` does not stop. It stops the replica, unless that has
-//! CONNECTION_ADMIN. There is no time: the lease passes on at any moment after the fence has first succeeded.
+//! that: two clients with one transaction each, which `offline_mode` does not stop. Nor does it stop a replica with the
+//! privileges of `packaging/grants.sql`. There is no time: the lease passes on at any moment after the fence has first succeeded.
 
 use stateright::{Checker, Model, Property};
 
 const ONE_WRITER: &str = "the old primary acknowledges no write after a promotion";
 const NOTHING_LOST: &str = "the new primary has every write that a replica had to acknowledge";
 const NO_HARM: &str = "mysqld is killed only after a promotion";
+const STALL_ENDS: &str = "the replica completes a commit while the server is contained";
 const RESUMES: &str = "a contained primary acknowledges a write again";
 
 /// The safeguards. Each has a test without it.
@@ -68,6 +69,7 @@ struct World {
     acknowledged: [bool; 2],
     acknowledged_late: bool,
     resumed: bool,
+    completed_offline: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -130,6 +132,7 @@ impl Scope {
                     world.received[i] = true;
                 }
                 (world.clients[i], world.acknowledged[i]) = (Client::Done, connected);
+                world.completed_offline |= world.offline;
                 world.acknowledged_late |= connected && world.promoted.is_some();
                 Some(())
             }
@@ -224,6 +227,9 @@ impl Model for Scope {
             Property::always(NO_HARM, |_, world: &World| {
                 world.fence != Fence::Killed || world.promoted.is_some()
             }),
+            Property::sometimes(STALL_ENDS, |scope: &Self, world: &World| {
+                world.completed_offline || !scope.replica_is_admin
+            }),
             Property::sometimes(RESUMES, |_, world: &World| {
                 world.resumed && world.acknowledged != [false; 2]
             }),
@@ -233,7 +239,7 @@ impl Model for Scope {
 
 const LOSSLESS: Scope = Scope {
     needs_ack: true,
-    replica_is_admin: false,
+    replica_is_admin: true,
     loses_barrier: true,
     without: None,
 };
@@ -253,7 +259,7 @@ fn guarantees_hold() {
     for scope in [
         LOSSLESS,
         Scope {
-            replica_is_admin: true,
+            replica_is_admin: false,
             ..LOSSLESS
         },
         ASYNC,
