@@ -540,6 +540,7 @@ impl Guard {
                 ms,
                 server,
                 answer = answer.map(tracing::field::display),
+                why_killed = report.kill_reason.map(tracing::field::display),
                 details,
                 "the guard fenced the server: {}",
                 verdict.message

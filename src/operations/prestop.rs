@@ -175,7 +175,7 @@ async fn fence_for_stop(config: &Config, reporter: &dyn Reporter) -> Result<Stri
     match stop {
         Stop::Gone => Ok("mysqld is no longer running\n".to_owned()),
         Stop::Ready => {
-            let ready = Message::new("mysqld can be stopped: no commits are waiting for a semi-sync acknowledgement");
+            let ready = Message::new("mysqld can be stopped: no client is waiting for a semi-sync acknowledgement");
             Ok(format!("{}\n", with_delays(ready)))
         }
         Stop::Killed(why) => {

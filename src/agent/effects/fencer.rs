@@ -163,8 +163,9 @@ impl Fencer {
         // A renewal cancels a fence for lease expiry, but no other fence.
         let is_still_needed = || match if_blocked {
             IfBlocked::Contain => !has_lease(&self.shared, &self.deadline),
-            IfBlocked::Kill if reason == Reason::LeaseLost => self.deadline.get() <= initial_deadline,
-            IfBlocked::Kill => true,
+            IfBlocked::Retire | IfBlocked::Kill => {
+                reason != Reason::LeaseLost || self.deadline.get() <= initial_deadline
+            }
         };
         let kill_connections = self.shared.config.borrow().kill_connections;
         self.fence.set_kill_connections(kill_connections);
@@ -273,7 +274,10 @@ fn log_fence(reason: Reason, report: &Report, took: Duration) {
             warn!(event = "contained", %reason, ms, "the server is contained: it runs, but acknowledges no writes")
         }
         Fenced::Dead if report.killed.is_none() => info!(event = "fenced", %reason, ms, "mysqld is down"),
-        Fenced::Dead => warn!(event = "fenced", %reason, ms, "mysqld did not become read-only in time and was killed"),
+        Fenced::Dead => {
+            let why = report.kill_reason.map(tracing::field::display);
+            warn!(event = "fenced", %reason, ms, why, "mysqld did not become read-only in time and was killed")
+        }
         Fenced::Failed(why) => error!(event = "fence_failed", %reason, ms, %why, "cannot make the server read-only"),
         Fenced::Withdrawn => info!(event = "fence_withdrawn", %reason, ms, "fencing cancelled: the lease was renewed"),
     }

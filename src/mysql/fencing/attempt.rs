@@ -38,7 +38,7 @@ impl<'a> Attempt<'a> {
 
     /// Returns whether containment is an acceptable result if read-only is blocked.
     pub(super) fn may_contain(&self) -> bool {
-        self.if_blocked == IfBlocked::Contain
+        self.if_blocked != IfBlocked::Kill
     }
 
     /// Returns when a step must end. For a step that is not scheduled, that is the start of the attempt.

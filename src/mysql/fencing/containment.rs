@@ -14,6 +14,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use mysql_ha_core::fencing::kill::Blocker;
+
 use crate::mysql::connection::dialect::SemiSync;
 use crate::mysql::connection::error::{MysqlError, OrEmpty, code};
 use crate::mysql::connection::queries::Queries;
@@ -42,6 +44,8 @@ pub(super) struct Inspection {
     pub(super) blocked: Vec<u64>,
     /// What blocks read-only, for the log.
     pub(super) blockers: String,
+    /// The worst of that, once the `writers` are disconnected.
+    pub(super) blocker: Blocker,
 }
 
 impl Inspection {
@@ -78,6 +82,7 @@ impl Inspection {
             writers: Vec::new(),
             blocked: Vec::new(),
             blockers: blockers::describe(&sessions),
+            blocker: worst_blocker(&sessions, lists_locks),
         };
         for session in &sessions {
             if is_spared(session) || killed.contains(&session.id) || disconnected.contains(&session.id) {
@@ -95,6 +100,30 @@ impl Inspection {
         }
         Ok(Some(inspection))
     }
+}
+
+/// Returns the worst of what `sessions` do to block read-only. Unless MySQL `lists_locks`, any statement may hold one.
+pub(super) fn worst_blocker(sessions: &[Session], lists_locks: bool) -> Blocker {
+    let (heartbeats, others): (Vec<&Session>, Vec<&Session>) =
+        sessions.iter().partition(|session| is_heartbeat(session));
+    if others.iter().any(|session| session.is_committing()) {
+        return Blocker::ClientCommit;
+    }
+
+    let may_hold_lock = |session: &Session| session.holds_write_lock || (!lists_locks && !session.is_idle());
+    let has_other_blocker = others
+        .iter()
+        .any(|session| may_hold_lock(session) && !is_spared(session));
+    if has_other_blocker || !heartbeats.iter().any(|session| session.waits_for_ack()) {
+        return Blocker::Transient;
+    }
+    Blocker::Heartbeat
+}
+
+/// Returns whether a session writes to the heartbeat table for the agent: a heartbeat, the event records or a marker.
+fn is_heartbeat(session: &Session) -> bool {
+    let statement = session.agent_statement.trim();
+    statement.starts_with("REPLACE ") || statement == "COMMIT"
 }
 
 /// Returns whether semi-sync is on, and set to wait for ever (`docs/internals/hazards.md#9-semi-sync-fallback`).

@@ -6,6 +6,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use mysql_ha_core::fencing::containment::IfBlocked;
 use mysql_ha_core::fencing::escalation::{FenceStep, IfUndone};
+use mysql_ha_core::fencing::kill;
 use mysql_ha_core::model::message::Message;
 
 use super::attempt::{Attempt, time_until};
@@ -33,9 +34,12 @@ impl Fence {
             return report.succeeded(Fenced::Dead, Duration::ZERO);
         }
 
-        let may_be_contained = if_blocked == IfBlocked::Contain && self.is_read_only_pending().await;
+        let may_be_contained = if_blocked != IfBlocked::Kill && self.is_read_only_pending().await;
         if may_be_contained {
-            if let Some(fenced) = self.contain(Instant::now() + budget, &needed, &mut report).await {
+            if let Some(fenced) = self
+                .contain(if_blocked, Instant::now() + budget, &needed, &mut report)
+                .await
+            {
                 return report.succeeded(fenced, Duration::ZERO);
             }
 
@@ -107,6 +111,7 @@ impl Fence {
             return report;
         }
 
+        report.kill_reason = report.kill_reason.or(kill::reason(attempt.if_blocked, None));
         report.fenced = match attempt.mysqld {
             Some(mysqld) => self.kill_process(mysqld, &attempt, &mut report).await,
             None => self.fail_without_process(started, budget, &mut report).await,

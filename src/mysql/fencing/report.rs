@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use mysql_ha_core::fencing::escalation::FenceStep;
+use mysql_ha_core::fencing::kill::KillReason;
 use mysql_ha_core::model::message::Message;
 
 use crate::os::mysqld::process::ProcessId;
@@ -38,6 +39,8 @@ pub struct Report {
     pub problems: Vec<Message>,
     /// The process that `fencing.command` or SIGKILL killed, if any.
     pub killed: Option<ProcessId>,
+    /// Why the fence has gone on to kill mysqld, if it has.
+    pub kill_reason: Option<KillReason>,
     /// The server is read-only without `offline_mode`, which looks like an operator's change (`Fence::mark`).
     pub unmarked: bool,
 }
@@ -50,6 +53,7 @@ impl Report {
             fenced_after: None,
             problems: Vec::new(),
             killed: None,
+            kill_reason: None,
             unmarked: false,
         }
     }
@@ -59,6 +63,7 @@ impl Report {
         Self {
             fenced,
             fenced_after: Some(elapsed),
+            kill_reason: None,
             ..self
         }
     }

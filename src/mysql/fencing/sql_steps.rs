@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
 
-use mysql_ha_core::fencing::containment::PROOF_INTERVAL;
+use mysql_ha_core::fencing::containment::{IfBlocked, PROOF_INTERVAL};
 use mysql_ha_core::fencing::escalation::FenceStep;
+use mysql_ha_core::fencing::kill::{self, Blocker};
 
 use super::attempt::{Attempt, time_until};
 use super::containment::{self, Inspection, READ_ONLY};
@@ -13,6 +14,7 @@ use super::fence::{Fence, OFFLINE};
 use super::report::{Fenced, Report};
 use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{MAX_LOCK_WAIT, within};
+use crate::mysql::replication::semisync;
 use crate::mysql::sessions::blockers::{self, Session};
 use crate::mysql::sessions::spared::is_exempt;
 
@@ -51,7 +53,9 @@ impl Fence {
         if statement == ReadOnlyStatement::Pending && attempt.may_contain() {
             report.fence_step = Some(FenceStep::KillSessions);
             if needed()
-                && let Some(fenced) = self.contain(attempt.sql_deadline(), needed, report).await
+                && let Some(fenced) = self
+                    .contain(attempt.if_blocked, attempt.sql_deadline(), needed, report)
+                    .await
             {
                 return Some(fenced);
             }
@@ -164,7 +168,7 @@ impl Fence {
                 return None;
             }
             if attempt.may_contain()
-                && let Some(fenced) = self.contain(end, needed, report).await
+                && let Some(fenced) = self.contain(attempt.if_blocked, end, needed, report).await
             {
                 return Some(fenced);
             }
@@ -208,16 +212,26 @@ impl Fence {
     }
 
     /// Disconnects the clients that could commit, and then the others. Returns `None` unless the server is proven to be
-    /// contained or read-only by `end`.
+    /// contained or read-only by `end`, and there is no reason to kill it.
     pub(super) async fn contain(
         &mut self,
+        if_blocked: IfBlocked,
         end: Instant,
         needed: &impl Fn() -> bool,
         report: &mut Report,
     ) -> Option<Fenced> {
         let inspection = self.disconnect_writers(end, report).await?;
+        report.kill_reason = kill::reason(if_blocked, Some(inspection.blocker));
+        if report.kill_reason.is_some() {
+            return None;
+        }
+
         if inspection.is_offline {
-            self.start_disconnecting(inspection.blocked);
+            if if_blocked == IfBlocked::Retire && inspection.blocker == Blocker::Heartbeat {
+                self.start_releasing_heartbeats(inspection.blocked);
+            } else {
+                self.start_disconnecting(inspection.blocked);
+            }
             return Some(Fenced::Contained);
         }
 
@@ -270,6 +284,18 @@ impl Fence {
     fn start_disconnecting(&mut self, sessions: Vec<u64>) {
         self.disconnect
             .start(|mut conn| async move { containment::disconnect(&mut conn, sessions).await });
+    }
+
+    /// Like [`Self::start_disconnecting`], but then lets the waiting heartbeats finish. The agent reconciles them when
+    /// the server rejoins.
+    fn start_releasing_heartbeats(&mut self, sessions: Vec<u64>) {
+        self.disconnect.start(|mut conn| async move {
+            let disconnected = containment::disconnect(&mut conn, sessions).await?;
+            if let Err(error) = semisync::await_acknowledgements(&mut conn, 0).await {
+                tracing::warn!(event = "heartbeat_stuck", %error, "cannot release the former primary's heartbeat");
+            }
+            Ok(disconnected)
+        });
     }
 
     /// Inspects the sessions, and records what blocks read-only. Returns `None` if no read-only statement is pending,

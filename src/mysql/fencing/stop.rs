@@ -5,13 +5,12 @@
 //! those in flight finish. `offline_mode` disconnects waiting clients without an OK. Then the sessions that it spares
 //! are killed.
 //!
-//! Only the last step differs from a normal fence. If no commit is waiting, mysqld may shut down cleanly, even if
-//! something else, such as a rollback, blocks read-only. Otherwise only SIGKILL avoids the OK
-//! (`docs/internals/hazards.md#10-released-commits`).
+//! Only the last step differs from a normal fence. Unless a client's commit is waiting, mysqld may shut down cleanly, even
+//! if something else blocks read-only ([`kill::reason`]).
 //!
 //! - A running agent could re-enable writes under its lease. `prestop` prevents that by recording the incarnation first
 //!   ([`crate::os::files::presence::BeingStopped`]), and checks for waiting commits last.
-//! - A waiting heartbeat counts like any commit. A false OK would produce a watermark that no candidate has
+//! - The shutdown completes a waiting heartbeat. Its session has been killed, so it advances no watermark
 //!   (`docs/internals/hazards.md#17-inflated-watermark`).
 //! - A waiting account statement blocks logins (`docs/internals/hazards.md#16-stuck-commits`). In `lossless`, an
 //!   unresponsive server is therefore assumed to have waiting commits.
@@ -20,12 +19,15 @@
 use std::time::Duration;
 
 use super::attempt::Attempt;
+use super::containment;
 use super::fence::Fence;
 use super::report::{Fenced, Report};
 use crate::mysql::connection::error::MysqlError;
-use crate::mysql::replication::semisync::waiting_commits;
+use crate::mysql::replication::semisync::{self, waiting_commits};
+use crate::mysql::sessions::blockers;
 use mysql_ha_core::fencing::containment::IfBlocked;
 use mysql_ha_core::fencing::escalation::FenceStep;
+use mysql_ha_core::fencing::kill::{self, Blocker};
 use mysql_ha_core::model::message::Message;
 
 const LIST_TIMEOUT: Duration = Duration::from_millis(500);
@@ -33,7 +35,7 @@ const LIST_TIMEOUT: Duration = Duration::from_millis(500);
 /// Whether mysqld can be shut down safely.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Stop {
-    /// No commit is waiting for an acknowledgement, so a clean shutdown is safe.
+    /// No client's commit is waiting for an acknowledgement, so a clean shutdown is safe.
     Ready,
     /// mysqld was killed so that waiting commits could not return OK. Contains the reason.
     Killed(String),
@@ -74,9 +76,12 @@ impl Fence {
             return Stop::Gone;
         }
 
-        let why = match self.count_waiting_commits().await {
-            Ok(0) => return Stop::Ready,
-            Ok(waiting) => format!("{waiting} commit(s) never received a semi-sync acknowledgement"),
+        let why = match self.find_blocker().await {
+            Ok(blocker) => match kill::reason(IfBlocked::Retire, Some(blocker)) {
+                None if blocker == Blocker::Heartbeat => return self.let_shutdown_complete_heartbeat().await,
+                None => return Stop::Ready,
+                Some(reason) => reason.to_string(),
+            },
             Err(_) if is_gone() => return Stop::Gone,
             Err(MysqlError::NoProcessList { .. }) if !may_wait => return Stop::Ready,
             Err(MysqlError::Timeout { .. } | MysqlError::Lost { .. }) if may_wait => {
@@ -97,11 +102,27 @@ impl Fence {
         }
     }
 
-    /// Counts the commits that wait for an acknowledgement. Retries once, in case the connection was killed.
-    async fn count_waiting_commits(&mut self) -> Result<usize, MysqlError> {
-        match waiting_commits(&mut self.control_conn, LIST_TIMEOUT).await {
-            Err(_) => waiting_commits(&mut self.control_conn, LIST_TIMEOUT).await,
-            count => count,
+    /// Lowers the ack count to 1. A shutdown ends a wait only if exactly one replica is missing, and hangs otherwise.
+    async fn let_shutdown_complete_heartbeat(&mut self) -> Stop {
+        match semisync::await_acknowledgements(&mut self.control_conn, 1).await {
+            Ok(_) => Stop::Ready,
+            Err(error) => Stop::NotSafe(Message::new(format!("the heartbeat may block the shutdown: {error}"))),
         }
+    }
+
+    /// Returns whose commits wait for an acknowledgement. Retries once, in case the connection was killed.
+    async fn find_blocker(&mut self) -> Result<Blocker, MysqlError> {
+        let conn = &mut self.control_conn;
+        let waiting = match waiting_commits(conn, LIST_TIMEOUT).await {
+            Err(_) => waiting_commits(conn, LIST_TIMEOUT).await?,
+            Ok(count) => count,
+        };
+        if waiting == 0 {
+            return Ok(Blocker::Transient);
+        }
+
+        let lists_locks = true;
+        let sessions = blockers::sessions(conn, LIST_TIMEOUT).await?;
+        Ok(containment::worst_blocker(&sessions, lists_locks))
     }
 }

@@ -6,11 +6,13 @@ use std::time::Duration;
 use mysql_ha_agent::mysql::connection::Connection;
 use mysql_ha_agent::mysql::fencing::fence::{Fence, Fenced};
 use mysql_ha_agent::os::clock;
-use mysql_ha_core::fencing::containment::IfBlocked;
+use mysql_ha_core::fencing::containment::{IfBlocked, PROOF_INTERVAL};
+use mysql_ha_core::fencing::kill::KillReason;
 use mysql_ha_core::model::action::MysqlAction;
 use support::mysqld::{LONG, Server};
 
 use super::fence::{fence_of, hanging, server, session};
+use super::probe::no_acknowledgement;
 
 const BUDGET: Duration = Duration::from_secs(3);
 const BARRIERS: &str = "FROM performance_schema.processlist WHERE INFO LIKE 'SET GLOBAL super_read_only%'";
@@ -187,4 +189,75 @@ async fn a_fence_writes_to_no_query_log() {
         let count = format!("(SELECT COUNT(*) FROM mysql.{log} WHERE user_host LIKE 'agent%')");
         assert_eq!(server.value(&count).await, "0", "{log}");
     }
+}
+
+/// See `docs/internals/protocol.md#killing-mysqld`.
+#[tokio::test]
+#[ignore = "needs servers"]
+async fn a_former_primary_is_killed_for_a_commit_of_a_client() {
+    let (server, commit) = blocked().await;
+    let mut fence = fence_of(&server, true).await;
+    let report = fence.escalate(BUDGET, IfBlocked::Retire, || true).await;
+    assert_eq!(
+        (report.fenced, report.kill_reason),
+        (Fenced::Dead, Some(KillReason::StuckCommit))
+    );
+    assert!(!commit.await.unwrap());
+}
+
+/// Repeats the fence of a former primary while it is contained. Returns how often it was.
+async fn retire_until_read_only(server: &Server, budget: Duration) -> u32 {
+    let mut fence = fence_of(server, true).await;
+    let retire = async {
+        let mut times_contained = 0;
+        loop {
+            let report = fence.escalate(budget, IfBlocked::Retire, || true).await;
+            if report.fenced != Fenced::Contained {
+                assert_eq!(report.fenced, Fenced::ReadOnly, "{report:?}");
+                return times_contained;
+            }
+            times_contained += 1;
+            tokio::time::sleep(PROOF_INTERVAL).await;
+        }
+    };
+    tokio::time::timeout(LONG * 2, retire).await.unwrap()
+}
+
+#[tokio::test]
+#[ignore = "needs servers"]
+async fn a_former_primary_is_not_killed_for_a_heartbeat() {
+    let server = server().await;
+    let _heartbeat = waiting_heartbeat(&server).await;
+    assert!(retire_until_read_only(&server, BUDGET).await > 0);
+}
+
+/// Leaves a write of the agent waiting for an acknowledgement.
+pub(crate) async fn waiting_heartbeat(server: &Server) -> impl Sized + use<> {
+    server
+        .root_runs(&[
+            "CREATE DATABASE IF NOT EXISTS mysql_ha",
+            "CREATE TABLE mysql_ha.beat (id INT PRIMARY KEY)",
+        ])
+        .await;
+    no_acknowledgement(server).await;
+    let sql = "REPLACE INTO `mysql_ha`.beat VALUES (1)";
+    hanging(server, &server.agent(), sql, "Waiting for semi-sync ACK").await
+}
+
+#[tokio::test]
+#[ignore = "needs servers"]
+async fn a_former_primary_is_not_killed_for_a_rollback() {
+    let server = server().await;
+    let endless = "INSERT /*+ SET_VAR(cte_max_recursion_depth = 1000000) */ INTO app.x SELECT a.n * 100000 + b.n FROM \
+                   (WITH RECURSIVE s (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < 900) SELECT n FROM s) a, \
+                   (WITH RECURSIVE s (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < 90000) SELECT n FROM s) b";
+    let mut batch = session(&server.app(), &[]).await;
+    let batch = tokio::spawn(async move { batch.run(endless, LONG * 2).await });
+    server
+        .until("EXISTS (SELECT 1 FROM information_schema.INNODB_TRX WHERE trx_rows_modified > 500000) OR SLEEP(0.2)")
+        .await;
+
+    assert!(retire_until_read_only(&server, Duration::from_millis(900)).await > 0);
+    assert!(batch.await.unwrap().is_err());
+    assert_eq!(server.value("(SELECT COUNT(*) FROM app.x)").await, "0");
 }

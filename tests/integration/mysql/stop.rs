@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use support::mysqld::{LONG, Server};
 
+use super::containment::waiting_heartbeat;
 use super::control::pair;
 use super::fence::{hanging, server, session};
 use super::probe::no_acknowledgement;
@@ -155,4 +156,19 @@ async fn without_a_login_only_an_unresponsive_server_is_killed() {
     let silent = output_text(&prestop(&server, "agent-secret").await);
     assert!(silent.starts_with("Some(0) mysqld was killed"), "{silent}");
     assert!(!server.terminate().await.success());
+}
+
+#[tokio::test]
+#[ignore = "needs servers"]
+async fn a_waiting_heartbeat_is_no_reason_to_kill() {
+    for ack_count in [1, 2] {
+        let mut server = server().await;
+        let _heartbeat = waiting_heartbeat(&server).await;
+        let count = format!("SET GLOBAL rpl_semi_sync_source_wait_for_replica_count = {ack_count}");
+        server.root_runs(&[&count]).await;
+
+        let output = output_text(&prestop(&server, "agent-secret").await);
+        assert!(output.starts_with("Some(0) mysqld can be stopped"), "{output}");
+        assert!(server.terminate().await.success(), "mysqld did not shut down cleanly");
+    }
 }

@@ -3,7 +3,7 @@
 //!
 //! A commit that waits for an acknowledgement or for the disk blocks `super_read_only`, but is harmless once its client
 //! is disconnected. Such a server is not read-only: it cannot vote or release its lease, because those commits may
-//! still complete. It can only resume as the primary in the same epoch, so it is killed once that is impossible.
+//! still complete. It can only resume as the primary in the same epoch. [`super::kill`] decides what happens otherwise.
 
 use std::time::Duration;
 
@@ -20,6 +20,8 @@ pub const PROOF_INTERVAL: Duration = Duration::from_millis(100);
 pub enum IfBlocked {
     /// Leave it running, provided that it can acknowledge no write.
     Contain,
+    /// Like `Contain`, for a server that will not resume. No replica is going to acknowledge its commits.
+    Retire,
     /// Continue the escalation, up to killing mysqld.
     Kill,
 }
@@ -32,10 +34,12 @@ pub(crate) fn if_blocked(ctx: &Context<'_>, may_still_commit: bool, reason: Reas
         reason,
         Reason::MysqlSilent | Reason::UnstableLease | Reason::ManualFence | Reason::ManualReadOnly
     );
-    if gives_up_role || !may_resume(ctx, may_still_commit) {
+    if gives_up_role {
         IfBlocked::Kill
-    } else {
+    } else if may_resume(ctx, may_still_commit) {
         IfBlocked::Contain
+    } else {
+        IfBlocked::Retire
     }
 }
 

@@ -5,5 +5,6 @@ pub mod containment;
 pub mod escalation;
 pub(crate) mod failsafe;
 pub mod guard;
+pub mod kill;
 pub mod replaced;
 pub mod tracking;

@@ -136,17 +136,17 @@ fn how_far(world: World) -> IfBlocked {
 }
 
 #[test]
-fn a_server_is_killed_only_if_it_cannot_resume() {
+fn a_server_is_retired_only_if_it_cannot_resume() {
     assert_eq!(how_far(contained()), IfBlocked::Contain);
     assert_eq!(how_far(contained().with(disconnected)), IfBlocked::Contain);
-    assert_eq!(how_far(contained().with(replaced)), IfBlocked::Kill);
+    assert_eq!(how_far(contained().with(replaced)), IfBlocked::Retire);
     assert_eq!(
         how_far(contained().with(|w| w.view.snapshot.topology = Node::Absent)),
-        IfBlocked::Kill
+        IfBlocked::Retire
     );
     assert_eq!(
         how_far(contained().with(|w| w.facts().incarnation = "db1/2".into())),
-        IfBlocked::Kill
+        IfBlocked::Retire
     );
     assert_eq!(
         how_far(primary().with(|w| w.view.server.manually_fenced = true)),
@@ -159,8 +159,8 @@ fn an_unidentified_process_does_not_count_as_a_restart() {
     for (made_writable, running, expected) in [
         ("db1/1", "db1/unknown", IfBlocked::Contain),
         ("db1/unknown", "db1/1", IfBlocked::Contain),
-        ("db1/1", "next-boot/unknown", IfBlocked::Kill),
-        ("db1/unknown", "next-boot/1", IfBlocked::Kill),
+        ("db1/1", "next-boot/unknown", IfBlocked::Retire),
+        ("db1/unknown", "next-boot/1", IfBlocked::Retire),
     ] {
         let mut world = contained();
         world.restart_with(|files| files.writable_incarnation = Some(made_writable.into()));

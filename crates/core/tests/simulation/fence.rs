@@ -107,7 +107,7 @@ impl World {
         if let Some(mut fencing) = self.agents[i].fencing.take() {
             let renewed = match fencing.escalation.if_blocked {
                 IfBlocked::Contain => has_lease,
-                IfBlocked::Kill => fencing.reason == Reason::LeaseLost && held > fencing.until,
+                IfBlocked::Retire | IfBlocked::Kill => fencing.reason == Reason::LeaseLost && held > fencing.until,
             };
             let age = t - fencing.escalation.started;
             if renewed && age >= fencing.escalation.within * 45 / 100 {
