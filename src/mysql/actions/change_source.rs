@@ -14,7 +14,7 @@ use mysql_ha_core::model::message::Message;
 
 use super::control::{Control, Settings};
 use super::{partial_transaction, relay_log};
-use crate::mysql::connection::outcome::{ControlError, WithOperation};
+use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
 use crate::mysql::connection::{Connection, Location, Row, STATEMENT_TIMEOUT, Target, literal};
 use crate::mysql::replication::channel::{self, RETRY_COUNT};
 use crate::mysql::replication::channel_options::{self, ChannelOptions};
@@ -22,9 +22,9 @@ use crate::mysql::replication::channel_options::{self, ChannelOptions};
 /// Poll interval. MySQL offers no way to wait for the IO thread's progress.
 pub(super) const POLL: Duration = Duration::from_millis(5);
 
-/// How long to wait for a newly started applier's first transaction. If it is slower, the next attempt finds it
-/// running.
-const APPLIER_START_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long to wait for an applier without which the source cannot change. If it is slower, the next attempt finds it
+/// further on.
+const APPLIER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long to wait for the applier before changing the source. It suffices for a replica without lag, and is short
 /// because commits on the new primary may be waiting for this replica.
@@ -102,12 +102,11 @@ pub(super) async fn ensure_source(
         test_new_account(control, address, &status).await?;
     }
 
-    let unapplied = control.stop_io().await?.unapplied();
     let auto_position = if status.is_on("Auto_Position") {
-        keep_relay_logs(control, unapplied).await?;
+        stop_io_keeping_relay_logs(control, &status).await?;
         AutoPosition::Keep
     } else {
-        prepare_auto_position(control, unapplied).await?;
+        prepare_auto_position(control, &status).await?;
         AutoPosition::Enable
     };
 
@@ -172,16 +171,19 @@ async fn test_new_account(control: &Control, address: &str, status: &Row) -> Res
 }
 
 /// Stops and resets a channel that replicates by file position, so that auto-positioning can be enabled. That requires
-/// stopping both threads, so this fails while `missing` has unapplied transactions. The IO thread must be stopped.
-async fn prepare_auto_position(control: &mut Control, missing: GtidSet) -> Result<(), ControlError> {
-    if !missing.is_empty() {
-        // After a mysqld restart, nothing else starts the applier while the cluster has a primary.
-        control.start_applier().await?;
-        return Err(ControlError::Unapplied {
-            what: CHANGE_SOURCE,
-            missing,
-        });
+/// stopping both threads, so this fails unless the applier catches up. `status` is the channel's row.
+async fn prepare_auto_position(control: &mut Control, status: &Row) -> Result<(), ControlError> {
+    if status.number("SQL_Delay") > Some(0) {
+        // A delayed replica never catches up while it receives.
+        control.stop_io().await?;
+        control.undo.keep_stopped();
     }
+
+    // Commits may wait while the IO thread is stopped, so an applier that lags fails before that.
+    let unapplied = control.position().await?.unapplied();
+    catch_up(control, &unapplied).await?;
+    let unapplied = control.stop_io().await?.unapplied();
+    catch_up(control, &unapplied).await?;
 
     partial_transaction::ensure_rolled_back(control).await?;
     control.run_on_channel("STOP REPLICA", "stopping replication").await?;
@@ -191,24 +193,37 @@ async fn prepare_auto_position(control: &mut Control, missing: GtidSet) -> Resul
     relay_log::reset(control).await
 }
 
-/// Ensures that `CHANGE REPLICATION SOURCE` does not purge the unapplied transactions in `missing`. The IO thread must
-/// be stopped.
-async fn keep_relay_logs(control: &mut Control, missing: GtidSet) -> Result<(), ControlError> {
-    if missing.is_empty() {
+/// Fails unless `unapplied` is applied within [`APPLIER_TIMEOUT`].
+async fn catch_up(control: &mut Control, unapplied: &GtidSet) -> Result<(), ControlError> {
+    if unapplied.is_empty() {
         return Ok(());
     }
 
-    // MySQL keeps the relay log only while the applier runs.
-    if !control.is_applier_running().await? {
-        let has_started = control.start_applier().await.is_ok();
-        let is_applying = has_started && applier_progresses(control, &missing).await?;
-        if !is_applying {
-            return Err(ControlError::Unapplied {
-                what: CHANGE_SOURCE,
-                missing,
-            });
-        }
+    // After a mysqld restart, nothing else starts the applier while the cluster has a primary.
+    control.start_applier().await?;
+    match control.wait_applied(unapplied, APPLIER_TIMEOUT).await? {
+        ActionResult::NotYet { missing } => Err(ControlError::Unapplied {
+            what: CHANGE_SOURCE,
+            missing,
+        }),
+        _ => Ok(()),
     }
+}
+
+/// Stops the IO thread, and ensures that `CHANGE REPLICATION SOURCE` will not purge unapplied transactions. `status` is
+/// the channel's row.
+async fn stop_io_keeping_relay_logs(control: &mut Control, status: &Row) -> Result<(), ControlError> {
+    // Commits may wait while the IO thread is stopped, so a broken applier fails before that.
+    if !status.is_on("Replica_SQL_Running") {
+        let missing = control.position().await?.unapplied();
+        require_applier(control, &missing).await?;
+    }
+
+    let missing = control.stop_io().await?.unapplied();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    require_applier(control, &missing).await?;
 
     // If the applier stops between the last check and the change, the relay log is purged. That is harmless once
     // everything is applied. A lagging replica accepts the risk instead of waiting for hours: it receives the lost
@@ -220,15 +235,32 @@ async fn keep_relay_logs(control: &mut Control, missing: GtidSet) -> Result<(), 
     Ok(())
 }
 
+/// Fails if transactions are `missing`, and the applier cannot be got to run. MySQL keeps the relay log only while it
+/// does.
+async fn require_applier(control: &mut Control, missing: &GtidSet) -> Result<(), ControlError> {
+    if missing.is_empty() || control.is_applier_running().await? {
+        return Ok(());
+    }
+
+    let has_started = control.start_applier().await.is_ok();
+    if has_started && applier_progresses(control, missing).await? {
+        return Ok(());
+    }
+    Err(ControlError::Unapplied {
+        what: CHANGE_SOURCE,
+        missing: missing.clone(),
+    })
+}
+
 /// Returns whether a newly started applier makes progress. One that is about to fail also shows as running briefly.
 async fn applier_progresses(control: &mut Control, missing: &GtidSet) -> Result<bool, ControlError> {
-    let deadline = Instant::now() + APPLIER_START_TIMEOUT;
+    let deadline = Instant::now() + APPLIER_TIMEOUT;
     while Instant::now() < deadline {
         let position = control.position().await?;
         if !position.channel.as_ref().is_some_and(|channel| channel.sql_running) {
             return Ok(false);
         }
-        if position.unapplied() != *missing {
+        if !position.unapplied().contains(missing) {
             return Ok(true);
         }
         sleep(POLL).await;

@@ -128,14 +128,9 @@ pub(crate) async fn start(
     }
     control.save_channel_options().await?;
 
-    let started = launch_clone(control, address).await;
-    // Restore `super_read_only` even after a failure. It does not affect a clone that has dropped the local data.
-    let restored = control
-        .run("SET GLOBAL super_read_only=ON", "making the server read-only again")
-        .await;
-
-    let dropped = started?;
-    restored?;
+    let dropped = launch_clone(control, address).await?;
+    // This does not affect a clone that has dropped the local data.
+    control.restore_super_read_only().await?;
     Ok(ActionResult::Cloning { dropped })
 }
 
@@ -179,9 +174,7 @@ async fn launch_clone(control: &mut Control, address: &str) -> Result<bool, Cont
     };
     let previous_began = control.last_clone().await?;
 
-    control
-        .run("SET GLOBAL super_read_only=OFF", "disabling super_read_only for CLONE")
-        .await?;
+    control.lift_super_read_only("start a clone").await?;
     let donors = format!(
         "SET GLOBAL clone_valid_donor_list={}",
         literal(&format!("{host}:{port}"))

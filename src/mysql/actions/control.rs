@@ -12,6 +12,7 @@ use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
+use super::undo::Undo;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::outcome::WithOperation;
 pub use crate::mysql::connection::outcome::{ActionResult, ControlError};
@@ -85,6 +86,7 @@ pub struct Control {
     pub(crate) draining: Option<Draining>,
     /// Ends a wait in [`Control::unless_interrupted`].
     pub(crate) interrupt: Arc<Notify>,
+    pub(super) undo: Undo,
 }
 
 /// Retrieved and executed GTIDs, read in that order so that none is missed (see [`facts`]).
@@ -132,6 +134,7 @@ impl Control {
             unblocked_at: None,
             draining: None,
             interrupt: Arc::default(),
+            undo: Undo::default(),
         }
     }
 
@@ -275,6 +278,7 @@ impl Control {
             ));
         }
 
+        self.undo.record(statement, &status);
         let sql = format!("{statement} FOR CHANNEL {}", literal(&channel::name(&status)));
         self.run(&sql, doing).await
     }

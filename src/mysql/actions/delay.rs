@@ -22,12 +22,8 @@ pub(crate) async fn lift(control: &mut Control) -> Result<ActionResult, ControlE
     control
         .run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier")
         .await?;
-    let removed = remove_delay(control).await;
-    // Restart the applier even if the change failed.
-    control
-        .run_on_channel("START REPLICA SQL_THREAD", "starting the applier")
-        .await?;
-    removed?;
+    remove_delay(control).await?;
+    control.restart_threads().await?;
 
     let seconds = delay.as_secs();
     let warning = Message::new(

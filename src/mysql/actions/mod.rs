@@ -1,7 +1,7 @@
 //! Executes the controller's MySQL actions, one at a time. The longer ones have their own modules.
 //!
 //! Every action is safe to repeat after a crash: it reads the state, changes what differs and verifies the result.
-//! Errors need no rollback, because the next cycle observes the server and decides again.
+//! One that fails puts back what it had stopped or lifted ([`undo`]). The next cycle then decides again.
 
 pub(crate) mod accounts;
 mod binlog;
@@ -27,12 +27,13 @@ mod release_commits;
 pub(super) mod replicate;
 mod reset_gtids;
 mod reset_semi_sync;
+mod undo;
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use mysql_ha_core::model::action::MysqlAction;
+use mysql_ha_core::model::action::{ActionError, MysqlAction};
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::message::Message;
 
@@ -44,6 +45,7 @@ use super::replication::semisync::{self, restarts_read_only};
 use super::sessions::{drain, dump_threads, lock_waits};
 use change_source::Route;
 use control::Control;
+use undo::Undo;
 
 /// An applier that is blocked again within this time would not catch up by killing one session after another.
 const BLOCKED_AGAIN_WINDOW: Duration = Duration::from_secs(10);
@@ -55,10 +57,29 @@ impl Control {
     pub async fn execute(&mut self, action: &MysqlAction) -> Result<ActionResult, ControlError> {
         // Any statement can be held up, because it may queue behind a STOP REPLICA that waits for a blocked applier.
         let watchdog = lock_waits::keep_unblocked(self.conn.target().clone(), self.conn.id());
-        tokio::select! {
+        self.undo = Undo::for_action(action.kind());
+        let result = tokio::select! {
             result = self.perform(action) => result,
             never = watchdog, if action.kind().delays_failover() => never,
+        };
+
+        if let Err(error) = &result
+            && let Err(why) = self.undo_failed(error).await
+        {
+            tracing::warn!(event = "not_undone", action = action.kind().name(), %why, "cannot undo a failed MySQL action");
         }
+        result
+    }
+
+    /// Puts back what an action had changed when it failed with `error`.
+    async fn undo_failed(&mut self, error: &ControlError) -> Result<(), ControlError> {
+        let restored = self.restore_super_read_only().await;
+
+        // A `START` would queue behind the unanswered statement. Rule `RepairReplication` takes over.
+        if !ActionError::from(error).may_still_act {
+            self.restart_threads().await?;
+        }
+        restored
     }
 
     async fn perform(&mut self, action: &MysqlAction) -> Result<ActionResult, ControlError> {

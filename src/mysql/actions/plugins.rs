@@ -81,41 +81,14 @@ async fn install(conn: &mut LazyConnection, missing: &[Missing]) -> Result<(), C
 /// block restoring `super_read_only`.
 async fn install_on_replica(control: &mut Control, missing: &[Missing]) -> Result<(), ControlError> {
     disable_writes::check_blockers(control).await?;
-    let applier_running = control.channel().await?.is_some_and(|channel| channel.sql_running);
-    let installed = lift_and_install(control, missing, applier_running).await;
-
-    // Restore `super_read_only` even after a failure.
-    let restored = control
-        .run("SET GLOBAL super_read_only=ON", "making the server read-only again")
-        .await;
-
-    // If STOP timed out, the applier stops later and rule `RepairReplication` restarts it.
-    let started = if applier_running {
-        control.start_applier().await.map(drop)
-    } else {
-        Ok(())
-    };
-
-    installed.and(restored).and(started)
-}
-
-/// Stops the applier if asked to, turns `super_read_only` off and installs the plugins. The caller must restore both.
-async fn lift_and_install(control: &mut Control, missing: &[Missing], stop_applier: bool) -> Result<(), ControlError> {
-    if stop_applier {
+    if control.is_applier_running().await? {
         control
             .run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier")
             .await?;
     }
 
-    tracing::info!(
-        event = "super_read_only_lifted",
-        "briefly disabling super_read_only to load the semi-sync plugins; read_only stays ON"
-    );
-    control
-        .run(
-            "SET GLOBAL super_read_only=OFF",
-            "disabling super_read_only for INSTALL PLUGIN",
-        )
-        .await?;
-    install(&mut control.conn, missing).await
+    control.lift_super_read_only("load plugins").await?;
+    install(&mut control.conn, missing).await?;
+    control.restore_super_read_only().await?;
+    control.restart_threads().await
 }

@@ -78,6 +78,8 @@ pub(super) async fn reset(control: &mut Control) -> Result<(), ControlError> {
     control
         .run_on_channel("RESET REPLICA", "discarding the relay logs")
         .await?;
+    // The channel has lost its position, and the agent must notice what it has discarded.
+    control.undo.keep_stopped();
 
     // The delay is the only option that RESET REPLICA clears.
     if !delay.is_zero() {
