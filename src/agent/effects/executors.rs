@@ -14,7 +14,7 @@ use super::relay_log;
 use crate::agent::context::TaskContext;
 use crate::agent::shared::{BusyFlag, BusyGuard, now};
 use crate::local_server::target::control_settings;
-use crate::mysql::actions::control::{ActionResult, Control, ControlError};
+use crate::mysql::actions::control::{ActionResult, Control, ControlError, DeclareLift};
 use crate::mysql::facts::Reading;
 use crate::os::files::presence::{self, BeingStopped, StopFile};
 use crate::os::mysqld::datadir;
@@ -213,6 +213,8 @@ impl MysqlExecutor {
         let config = &ctx.config;
         let mut control = Control::new(ctx.target.clone(), control_settings(config));
         control.preserve_channel_options(&config.state_dir, ctx.snapshot.clone());
+        let shared = ctx.shared.clone();
+        control.declare_lift = DeclareLift(Box::new(move || shared.server.update(Execution::declare_lift)));
 
         let stop_path = presence::stop_path(&config.run_dir, &config.cluster, &config.name);
         let stop_file = Arc::new(StopFile::at(stop_path));

@@ -61,6 +61,15 @@ impl std::fmt::Debug for Settings {
     }
 }
 
+/// See [`Control::declare_lift`].
+pub(crate) struct DeclareLift(pub(crate) Box<dyn Fn() + Send + Sync>);
+
+impl std::fmt::Debug for DeclareLift {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("DeclareLift")
+    }
+}
+
 /// Executes actions on the local server and, for some actions, on other members.
 #[derive(Debug)]
 pub struct Control {
@@ -87,6 +96,8 @@ pub struct Control {
     /// Ends a wait in [`Control::unless_interrupted`].
     pub(crate) interrupt: Arc<Notify>,
     pub(super) undo: Undo,
+    /// Tells the controller that the running action is about to lift `super_read_only`.
+    pub(crate) declare_lift: DeclareLift,
 }
 
 /// Retrieved and executed GTIDs, read in that order so that none is missed (see [`facts`]).
@@ -135,6 +146,7 @@ impl Control {
             draining: None,
             interrupt: Arc::default(),
             undo: Undo::default(),
+            declare_lift: DeclareLift(Box::new(|| {})),
         }
     }
 
@@ -281,6 +293,45 @@ impl Control {
         self.undo.record(statement, &status);
         let sql = format!("{statement} FOR CHANNEL {}", literal(&channel::name(&status)));
         self.run(&sql, doing).await
+    }
+
+    /// Turns `super_read_only` off until [`Self::restore_super_read_only`], or until the action fails. `read_only` stays
+    /// on. `purpose` completes "to …" in the log.
+    pub(super) async fn lift_super_read_only(&mut self, purpose: &str) -> Result<(), ControlError> {
+        tracing::info!(
+            event = "super_read_only_lifted",
+            "briefly disabling super_read_only to {purpose}; read_only stays ON"
+        );
+        (self.declare_lift.0)();
+        self.undo.super_read_only = true;
+        self.run("SET GLOBAL super_read_only=OFF", "disabling super_read_only")
+            .await
+    }
+
+    /// Turns `super_read_only` on again, if the action has lifted it.
+    pub(super) async fn restore_super_read_only(&mut self) -> Result<(), ControlError> {
+        if self.undo.super_read_only {
+            self.run("SET GLOBAL super_read_only=ON", "making the server read-only again")
+                .await?;
+            self.undo.super_read_only = false;
+        }
+        Ok(())
+    }
+
+    /// Starts the replication threads that the action has stopped.
+    pub(super) async fn restart_threads(&mut self) -> Result<(), ControlError> {
+        // First, because commits may be waiting for it.
+        if self.undo.has_stopped_io_thread()
+            && let Some(status) = self.replica_status().await?
+            && self.undo.restarts_io_thread_of(&status)
+        {
+            self.run_on_channel("START REPLICA IO_THREAD", "starting the IO thread")
+                .await?;
+        }
+        if self.undo.applier {
+            self.start_applier().await?;
+        }
+        Ok(())
     }
 
     /// Reads what the server has received and executed.

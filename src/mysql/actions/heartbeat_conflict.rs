@@ -18,7 +18,7 @@ pub(super) async fn resolve(control: &mut Control, primary: Option<&str>) -> Res
         return Ok(());
     };
 
-    // `resolve` sets `super_read_only`, which must not hit a primary with a leftover channel.
+    // This ends by setting `super_read_only`, which must not hit a primary with a leftover channel.
     if !control.state().await?.read_only {
         return Ok(());
     }
@@ -33,11 +33,9 @@ pub(super) async fn resolve(control: &mut Control, primary: Option<&str>) -> Res
         .await
         .doing(DOING)?;
 
-    tracing::info!(
-        event = "super_read_only_lifted",
-        "briefly disabling super_read_only to complete the heartbeat table; read_only stays ON"
-    );
+    control.lift_super_read_only("complete the heartbeat table").await?;
     heartbeat_table::resolve(&conflict, local, primary, &control.settings.schema)
         .await
-        .doing(DOING)
+        .doing(DOING)?;
+    control.restore_super_read_only().await
 }

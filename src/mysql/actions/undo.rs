@@ -1,10 +1,8 @@
-//! Puts back what an action has stopped or lifted for the time that it runs.
+//! Records what an action has stopped or lifted for the time that it runs, so that it can be put back.
 
 use mysql_ha_core::model::action::MysqlKind;
 
-use super::control::Control;
 use crate::mysql::connection::Row;
-use crate::mysql::connection::outcome::ControlError;
 
 /// What the running action has changed for its own duration.
 #[derive(Debug, Default)]
@@ -15,8 +13,8 @@ pub(super) struct Undo {
     restarts_applier: bool,
     /// The host and port from which the IO thread was receiving.
     io_thread: Option<[String; 2]>,
-    applier: bool,
-    super_read_only: bool,
+    pub(super) applier: bool,
+    pub(super) super_read_only: bool,
 }
 
 impl Undo {
@@ -44,6 +42,17 @@ impl Undo {
         self.applier |= stops_applier && self.restarts_applier;
     }
 
+    /// Returns whether the action has stopped an IO thread that it means to start again.
+    pub(super) fn has_stopped_io_thread(&self) -> bool {
+        self.io_thread.is_some()
+    }
+
+    /// Returns whether to start the IO thread of the channel with this `status`. Not if the source has changed, because
+    /// the action has not yet decided whether it may acknowledge the new one.
+    pub(super) fn restarts_io_thread_of(&self, status: &Row) -> bool {
+        self.io_thread == Some(source_of(status))
+    }
+
     /// Leaves both threads stopped, whatever becomes of the action.
     pub(super) fn keep_stopped(&mut self) {
         self.io_thread = None;
@@ -53,46 +62,4 @@ impl Undo {
 
 fn source_of(status: &Row) -> [String; 2] {
     ["Source_Host", "Source_Port"].map(|column| status.text_or_empty(column))
-}
-
-impl Control {
-    /// Turns `super_read_only` off until [`Self::restore_super_read_only`], or until the action fails. `read_only` stays
-    /// on. `purpose` completes "to …" in the log.
-    pub(super) async fn lift_super_read_only(&mut self, purpose: &str) -> Result<(), ControlError> {
-        tracing::info!(
-            event = "super_read_only_lifted",
-            "briefly disabling super_read_only to {purpose}; read_only stays ON"
-        );
-        self.undo.super_read_only = true;
-        self.run("SET GLOBAL super_read_only=OFF", "disabling super_read_only")
-            .await
-    }
-
-    /// Turns `super_read_only` on again, if the action has lifted it.
-    pub(super) async fn restore_super_read_only(&mut self) -> Result<(), ControlError> {
-        if self.undo.super_read_only {
-            self.run("SET GLOBAL super_read_only=ON", "making the server read-only again")
-                .await?;
-            self.undo.super_read_only = false;
-        }
-        Ok(())
-    }
-
-    /// Starts the replication threads that the action has stopped.
-    pub(super) async fn restart_threads(&mut self) -> Result<(), ControlError> {
-        // First, because commits may be waiting for it. Whether it may acknowledge another source was not decided here.
-        if let Some(source) = self.undo.io_thread.clone()
-            && self
-                .replica_status()
-                .await?
-                .is_some_and(|status| source_of(&status) == source)
-        {
-            self.run_on_channel("START REPLICA IO_THREAD", "starting the IO thread")
-                .await?;
-        }
-        if self.undo.applier {
-            self.start_applier().await?;
-        }
-        Ok(())
-    }
 }

@@ -110,7 +110,7 @@ impl Conflict {
 }
 
 /// Changes the heartbeat table of the read-only server `local`, without logging, so that its applier can continue.
-/// `source` is a server that has the failed transaction, if one is known. `read_only` stays on throughout.
+/// `source` is a server that has the failed transaction, if one is known. The caller lifts `super_read_only`.
 pub(crate) async fn resolve(
     conflict: &Conflict,
     mut local: Connection,
@@ -123,12 +123,7 @@ pub(crate) async fn resolve(
     };
 
     local.run(DISABLE_LOGGING, STATEMENT_TIMEOUT).await?;
-    let change = format!("SET GLOBAL super_read_only=OFF; {}", statements.join("; "));
-    let changed = local.run(&change, STATEMENT_TIMEOUT).await;
-
-    // Restore `super_read_only` even after a failure.
-    let restored = local.run("SET GLOBAL super_read_only=ON", STATEMENT_TIMEOUT).await;
-    changed.and(restored)
+    local.run(&statements.join("; "), STATEMENT_TIMEOUT).await
 }
 
 /// Returns the statements that create the table, and add the rows that it lacks: those of `source`, or the usual ones.

@@ -377,7 +377,10 @@ impl Server {
 
         let local = Connection::open(self.admin(), STATEMENT_TIMEOUT).await?;
         let source = Connection::open(source, STATEMENT_TIMEOUT).await?;
-        heartbeat_table::resolve(&conflict, local, Some(source), schema).await?;
+        self.run("SET GLOBAL super_read_only=OFF").await?;
+        let resolved = heartbeat_table::resolve(&conflict, local, Some(source), schema).await;
+        self.run("SET GLOBAL super_read_only=ON").await?;
+        resolved?;
         Ok(true)
     }
 

@@ -67,6 +67,11 @@ impl Execution {
         }
     }
 
+    /// Records that the running action turns `super_read_only` off. Call before that statement, or the server is fenced.
+    pub fn declare_lift(server: &mut Server) {
+        server.actions.lifts_super_read_only = true;
+    }
+
     /// Returns the action.
     pub fn action(&self) -> &MysqlAction {
         &self.action
@@ -110,6 +115,7 @@ impl Execution {
     pub fn finish(self, server: &mut Server, result: Result<ActionResult, ActionError>, read: ReadBack, now: Moment) {
         let kind = self.action.kind();
         server.actions.running = None;
+        server.actions.lifts_super_read_only = false;
         if server.actions.enabling == Enabling::UnderWay {
             server.actions.enabling = Enabling::Returned(read.sent);
         }

@@ -2,13 +2,11 @@
 
 use crate::context::{Context, failsafe_deadline};
 use crate::decision::Outcome;
-use crate::durability::plugins;
 use crate::eligibility::problems;
 use crate::fencing::{containment, replaced};
 use crate::findings;
 use crate::lease::MASTER_VERSION;
 use crate::local_state::LocalState;
-use crate::model::action::MysqlKind;
 use crate::model::action::{Action, Op, Path, Purpose, Record};
 use crate::model::duration::lasting;
 use crate::model::message::Message;
@@ -157,12 +155,7 @@ pub(super) fn writable_without_lease(
         return None;
     }
 
-    // Our own actions disable `super_read_only` but keep `read_only`.
-    let cleared_by_own_action = clone::may_clear_super_read_only(ctx, local.cloning.as_ref())
-        || plugins::is_loading(ctx, local.loading.as_ref())
-        || is_resolving_heartbeat_conflict(ctx)
-        || ctx.is_restoring();
-    if cleared_by_own_action && facts.read_only {
+    if facts.read_only && is_lift_declared(ctx, local) {
         return None;
     }
 
@@ -178,11 +171,10 @@ pub(super) fn writable_without_lease(
     Some(fence_writable_server(ctx))
 }
 
-/// Returns whether the running action may be changing the heartbeat table, before it restarts the applier.
-fn is_resolving_heartbeat_conflict(ctx: &Context<'_>) -> bool {
-    let has_conflict = ctx.channel().is_some_and(|channel| channel.heartbeat_conflict);
-    let starts_applier = |kind: MysqlKind| kind == MysqlKind::StartApplier || kind.restarts_replication();
-    has_conflict && ctx.actions().running.is_some_and(starts_applier)
+/// Returns whether `super_read_only` is off on purpose. An action declares that while it runs. A clone and `restore`
+/// outlive an agent, so their state files do.
+fn is_lift_declared(ctx: &Context<'_>, local: &LocalState) -> bool {
+    ctx.actions().lifts_super_read_only || clone::is_inherited(ctx, local.cloning.as_ref()) || ctx.is_restoring()
 }
 
 /// Fences a server that must not be writable, giving the most specific reason that applies.

@@ -4,8 +4,7 @@
 //! `super_read_only` prevents that, so a replica disables it for a fraction of a second. `read_only` stays on, and only
 //! administrators could write. The hazards and their rules:
 //!
-//! - A probe may see the gap. Rule `WritableWithoutLease` does not fence while the action may be running
-//!   (`is_loading`).
+//! - A probe may see the gap. Rule `WritableWithoutLease` does not fence, because the action declares it.
 //! - The guard may see the gap. It fences only after 2 s (`AdminGrace`), and the action is then retried.
 //! - A long applier transaction could block `super_read_only` until a fence kills mysqld. The applier is therefore
 //!   stopped meanwhile, but never during a long transaction.
@@ -28,14 +27,11 @@ use crate::retry;
 /// An applier transaction that runs this long postpones loading.
 const LONG_TRANSACTION: Duration = Duration::from_secs(1);
 
-/// Upper bound on the action's duration, allowing one of its statements to time out.
-const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// A pending installation of the semi-sync plugins.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Loading {
     /// When the current attempt was requested. `None` between attempts.
-    pub(crate) asked: Option<Moment>,
+    asked: Option<Moment>,
     /// The number of attempts that count towards the backoff.
     tries: u32,
     /// When the next attempt is due.
@@ -76,12 +72,7 @@ pub(crate) fn load(
         return None;
     }
 
-    // Refresh a timestamp that is too old for `is_loading`.
-    let asked = match loading.asked {
-        Some(asked) if ctx.now.since(asked) < LOAD_TIMEOUT => asked,
-        _ => ctx.now,
-    };
-    loading.asked = Some(asked);
+    let asked = *loading.asked.get_or_insert(ctx.now);
 
     // Repeat the action until it returns, because a busy executor drops actions.
     let attempts = ctx.attempts(MysqlKind::LoadSemiSync);
@@ -96,14 +87,4 @@ pub(crate) fn load(
     loading.due = retry::LOAD_PLUGINS.after(loading.tries).due_at(ctx.now);
     loading.asked = None;
     None
-}
-
-/// Returns true if loading may be in progress, with `super_read_only` disabled.
-pub(crate) fn is_loading(ctx: &Context<'_>, state: Option<&Loading>) -> bool {
-    let Some(asked) = state.and_then(|loading| loading.asked) else {
-        return false;
-    };
-
-    let has_returned = ctx.attempts(MysqlKind::LoadSemiSync).returned_at() >= Some(asked);
-    !has_returned && ctx.now.since(asked) < LOAD_TIMEOUT
 }

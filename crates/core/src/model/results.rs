@@ -12,6 +12,8 @@ use super::time::Moment;
 pub struct ActionResults {
     /// The action on MySQL that has yet to return. A reading may show it half done.
     pub running: Option<MysqlKind>,
+    /// That action has declared that it turns `super_read_only` off. `read_only` stays on.
+    pub lifts_super_read_only: bool,
     /// The last result of each kind of action on MySQL.
     last: BTreeMap<MysqlKind, Returned>,
     /// When the agent last enabled writes.

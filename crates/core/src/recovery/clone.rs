@@ -35,13 +35,12 @@ const FIRST_ATTEMPT: u32 = 1;
 /// The sum of all timeouts in the action that starts a clone.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(700);
 
-/// Returns true if `super_read_only` may be off for a clone, which ends when CLONE does. CLONE keeps dropping tables
-/// across an agent restart, and a fence by the new process would kill mysqld midway.
-pub(crate) fn may_clear_super_read_only(ctx: &Context<'_>, last: Option<&Attempt>) -> bool {
+/// Returns true if a clone that an earlier agent process has started may be running. CLONE keeps dropping tables, and a
+/// fence would kill mysqld midway. `last` is the last attempt of this process.
+pub(crate) fn is_inherited(ctx: &Context<'_>, last: Option<&Attempt>) -> bool {
     let server = &ctx.view.server;
     let may_be_running = server.cloning.as_ref().is_none_or(|progress| progress.status.running);
-    let from_previous_agent = server.clone_record.is_some() && last.is_none();
-    is_starting(ctx, last) || (from_previous_agent && may_be_running)
+    server.clone_record.is_some() && last.is_none() && may_be_running
 }
 
 /// Returns true if the action that starts a clone may be running.

@@ -94,9 +94,11 @@ fn blocked_plugin_load_does_not_count_as_an_attempt() {
 fn probe_during_a_plugin_load_does_not_fence() {
     let mut world = without();
     world.step();
+    world.view.server.actions.lifts_super_read_only = true;
     world.facts().super_read_only = false;
     assert_eq!(world.step().rule, Rule::SteadyReplica);
     fails(&mut world, true);
+    world.view.server.actions.lifts_super_read_only = false;
     assert_eq!(
         names(&world.step()),
         ["Fence"],

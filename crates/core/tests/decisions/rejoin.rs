@@ -927,6 +927,7 @@ fn starting_clone_is_not_interrupted() {
     assert!(from(&world.step()).is_some());
     world.view.server.clone_record = Some(copy(1));
     world.now = NOW + SECOND * 10;
+    world.view.server.actions.lifts_super_read_only = true;
     world.facts().super_read_only = false;
     let decision = world.step();
     assert!(
@@ -945,6 +946,7 @@ fn starting_clone_is_not_interrupted() {
     // The action failed and left the data intact.
     let why = "access denied".to_owned();
     world.failed(MysqlKind::Clone, why, world.now, true);
+    world.view.server.actions.lifts_super_read_only = false;
     assert_eq!(
         world.step().rule,
         Rule::WritableWithoutLease,
