@@ -158,7 +158,7 @@ impl ReplicaSet {
                 read_log: String::new(),
                 read_position: server.executed.count(),
                 io_state: Default::default(),
-                retries_slowly: false,
+                has_other_retry_options: false,
                 row_operations: 0,
                 auto_position: true,
                 delay: Duration::ZERO,

@@ -692,7 +692,7 @@ mod tests {
             read_log: String::new(),
             read_position: 0,
             io_state: Default::default(),
-            retries_slowly: false,
+            has_other_retry_options: false,
             row_operations: 0,
             auto_position: true,
             delay: Duration::ZERO,

@@ -50,7 +50,7 @@ const MARKER_TIMEOUT: Duration = Duration::from_millis(100);
 /// (`docs/internals/benchmarks.md`).
 const SLOW: Duration = Duration::from_millis(200);
 /// Actions whose success is always logged at `info`.
-const LOGGED_AT_INFO: [MysqlKind; 9] = [
+const LOGGED_AT_INFO: [MysqlKind; 10] = [
     MysqlKind::RelaxFlushing,
     MysqlKind::RestoreFlushing,
     MysqlKind::FenceRemote,
@@ -58,6 +58,7 @@ const LOGGED_AT_INFO: [MysqlKind; 9] = [
     MysqlKind::ReplicateFromTarget,
     MysqlKind::PersistReadOnly,
     MysqlKind::LoadSemiSync,
+    MysqlKind::SetRetryOptions,
     MysqlKind::CreateHeartbeatTable,
     MysqlKind::ResetGtids,
 ];

@@ -16,7 +16,7 @@ use super::control::{Control, Settings};
 use super::{partial_transaction, relay_log};
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
 use crate::mysql::connection::{Connection, Location, Row, STATEMENT_TIMEOUT, Target, literal};
-use crate::mysql::replication::channel::{self, RETRY_COUNT};
+use crate::mysql::replication::channel;
 use crate::mysql::replication::channel_options::{self, ChannelOptions};
 
 /// Poll interval. MySQL offers no way to wait for the IO thread's progress.
@@ -123,6 +123,13 @@ pub(super) async fn ensure_source(
     let mut options = ChannelOptions::default();
     options.name = channel::name(&status);
     run_change(control, &source.change_statement(options, auto_position)).await
+}
+
+/// Changes only the retry options. The IO thread stays stopped.
+pub(super) async fn set_retry_options(control: &mut Control, status: &Row) -> Result<(), ControlError> {
+    stop_io_keeping_relay_logs(control, status).await?;
+    let sql = format!("CHANGE REPLICATION SOURCE TO {}", channel::retry_options());
+    control.run_on_channel(&sql, "setting the retry options").await
 }
 
 /// Runs a `CHANGE REPLICATION SOURCE` statement, which also gives the channel the current password.
@@ -360,8 +367,7 @@ impl Source {
         self.has_address_of(status)
             && status.text_or_empty("Source_User") == self.account.user
             && status.is_on("Auto_Position")
-            && status.number("Connect_Retry") == Some(1)
-            && status.number("Source_Retry_Count") == Some(RETRY_COUNT.into())
+            && channel::has_retry_options(status)
             && status.is_on(transport_column)
             && self.ca.as_deref().is_none_or(verifies_with)
             && status.number("Last_IO_Errno") != Some(ACCESS_DENIED)
@@ -385,13 +391,13 @@ impl Source {
             AutoPosition::Enable => ", SOURCE_AUTO_POSITION=1",
             AutoPosition::Keep => "",
         };
+        let retry_options = channel::retry_options();
         let clauses = options.clauses();
         let name = literal(&options.name);
 
         format!(
             "CHANGE REPLICATION SOURCE TO SOURCE_HOST={host}, SOURCE_PORT={port}, SOURCE_USER={user}, \
-             SOURCE_PASSWORD={password}, GET_SOURCE_PUBLIC_KEY=1, SOURCE_CONNECT_RETRY=1, \
-             SOURCE_RETRY_COUNT={RETRY_COUNT}, SOURCE_HEARTBEAT_PERIOD=1{auto_position}{clauses} FOR CHANNEL {name}"
+             SOURCE_PASSWORD={password}, {retry_options}{auto_position}{clauses} FOR CHANNEL {name}"
         )
     }
 }

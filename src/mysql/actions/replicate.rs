@@ -10,7 +10,7 @@ use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::message::Message;
 
 pub(crate) use super::change_source::new_channel_statement;
-use super::change_source::{Account, POLL, Route, ensure_source};
+use super::change_source::{self, Account, POLL, Route, ensure_source};
 use super::compare::{connect_to_compare, connect_to_other_site, errant_gtids, gtids_to_compare};
 use super::control::{Control, applier_error};
 use super::{disable_writes, heartbeat_conflict, relay_log};
@@ -183,6 +183,20 @@ pub(crate) async fn acknowledge(control: &mut Control, on: bool) -> Result<Actio
             .await?;
         await_reconnect(control).await?;
     }
+    Ok(ActionResult::Done)
+}
+
+/// Executes `MysqlAction::SetRetryOptions`.
+pub(super) async fn set_retry_options(control: &mut Control) -> Result<ActionResult, ControlError> {
+    let status = control.replica_status().await?;
+    // Without auto-positioning, a change could lose the position. `Replicate` converts such a channel.
+    let Some(status) = status.filter(|status| status.is_on("Auto_Position")) else {
+        return Ok(ActionResult::Done);
+    };
+
+    change_source::set_retry_options(control, &status).await?;
+    control.restart_threads().await?;
+    await_reconnect(control).await?;
     Ok(ActionResult::Done)
 }
 

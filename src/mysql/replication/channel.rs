@@ -9,7 +9,19 @@ use crate::mysql::connection::{Row, identifier};
 
 /// `SOURCE_RETRY_COUNT`: 100 days at one attempt per second. The default in 9.x is only 10. The value also identifies a
 /// channel that the agent has configured.
-pub(crate) const RETRY_COUNT: u32 = 8_640_000;
+const RETRY_COUNT: u32 = 8_640_000;
+
+/// Returns the clauses of `CHANGE REPLICATION SOURCE` with which an IO thread reconnects promptly, and for good.
+pub(crate) fn retry_options() -> String {
+    format!(
+        "GET_SOURCE_PUBLIC_KEY=1, SOURCE_CONNECT_RETRY=1, SOURCE_RETRY_COUNT={RETRY_COUNT}, SOURCE_HEARTBEAT_PERIOD=1"
+    )
+}
+
+/// Returns whether a `SHOW REPLICA STATUS` row shows the retry interval and count of [`retry_options`].
+pub(crate) fn has_retry_options(status: &Row) -> bool {
+    status.number("Connect_Retry") == Some(1) && status.number("Source_Retry_Count") == Some(RETRY_COUNT.into())
+}
 
 /// A server's channels, without those of group replication.
 pub(crate) struct Channels {

@@ -309,6 +309,7 @@ fn may_start_io_thread(action: &Action) -> bool {
             | MysqlKind::FollowSource
             | MysqlKind::Fetch
             | MysqlKind::Acknowledge
+            | MysqlKind::SetRetryOptions
             | MysqlKind::EnableWrites
     )
 }

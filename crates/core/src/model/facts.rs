@@ -186,8 +186,8 @@ pub struct Channel {
     pub read_position: u64,
     /// Rows that the applier threads have read or written. 0 if unknown, or if there is nothing to apply.
     pub row_operations: u64,
-    /// `Connect_Retry` is more than the second that the agent sets. MySQL's default is a minute.
-    pub retries_slowly: bool,
+    /// `Connect_Retry` or `Source_Retry_Count` is not the agent's. MySQL's defaults are a minute, and ten tries in 9.x.
+    pub has_other_retry_options: bool,
     /// `Auto_Position`.
     pub auto_position: bool,
     /// `SQL_Delay` (`SOURCE_DELAY`).

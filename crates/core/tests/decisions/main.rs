@@ -35,6 +35,7 @@ mod rejoin;
 mod repair;
 mod restart;
 mod restore;
+mod retry_options;
 mod rotation;
 mod round_trips;
 mod scenarios;

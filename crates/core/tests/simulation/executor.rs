@@ -375,6 +375,7 @@ impl World {
                 panic!("server {i}: {action:?}")
             }
             MysqlAction::DisconnectReplicas { .. } => panic!("server {i} has no unmanaged replicas"),
+            MysqlAction::SetRetryOptions => panic!("server {i} has other retry options"),
             // Simulated servers start with the plugins loaded.
             MysqlAction::LoadSemiSync { .. } => panic!("server {i} lacks plugins"),
             MysqlAction::FlushBinaryLog

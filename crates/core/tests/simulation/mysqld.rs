@@ -638,7 +638,7 @@ impl Mysqld {
                 .into(),
                 read_position: self.received_bytes,
                 io_state: Default::default(),
-                retries_slowly: false,
+                has_other_retry_options: false,
                 row_operations: if self.relay.is_empty() {
                     0
                 } else {

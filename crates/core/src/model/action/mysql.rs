@@ -142,6 +142,9 @@ pub enum MysqlAction {
         /// The new setting.
         on: bool,
     },
+    /// Give a running channel the agent's retry and heartbeat options, and restart its IO thread. The source, the
+    /// account and the relay log stay as they are.
+    SetRetryOptions,
     /// Configure source-side semi-sync to wait before every commit, without a timeout.
     AwaitAcknowledgements {
         /// The ack count. 0 disables semi-sync.
@@ -333,6 +336,7 @@ impl MysqlKind {
                 | Self::ReplicateFromTarget
                 | Self::FollowSource
                 | Self::Acknowledge
+                | Self::SetRetryOptions
                 | Self::Fetch
                 | Self::LoadSemiSync
         )
@@ -367,6 +371,7 @@ impl MysqlKind {
             Self::ReconcileHeartbeats => "reconcile errant heartbeats",
             Self::ReconcileNoOps => "inject empty transactions",
             Self::Acknowledge => "configure replica semi-sync",
+            Self::SetRetryOptions => "set channel retry options",
             Self::AwaitAcknowledgements => "configure source semi-sync",
             Self::ResetSemiSync => "reset source semi-sync",
             Self::ReleaseCommits => "release deadlocked commits",

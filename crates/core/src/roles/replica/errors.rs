@@ -27,26 +27,11 @@ pub(super) fn report(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstre
     }
 
     let retry_due = source::is_due(ctx, replica, upstream, retry::RECONNECT);
-    let retry_may_help = channel.is_refused() || channel.is_purged() || waits_needlessly(ctx, channel, upstream);
+    let retry_may_help = channel.is_refused() || channel.is_purged();
     if channel.sql_running && retry_may_help && retry_due {
         return Some(source::change(ctx, replica, upstream, Reason::ReplicationBroken, text));
     }
     Some(Outcome::wait(Role::Replica, Reason::ReplicationBroken, text))
-}
-
-/// Returns whether a channel with a long retry interval, which dates from before the adoption, should reconnect now.
-/// It should if only a fence of the source had rejected it, or if commits are waiting for an acknowledgement.
-/// Configuring the channel also shortens that interval, so this happens once.
-fn waits_needlessly(ctx: &Context<'_>, channel: &Channel, upstream: &Upstream<'_>) -> bool {
-    if !channel.retries_slowly || channel.io != IoThread::Connecting {
-        return false;
-    }
-
-    let Some(source) = ctx.server_of(upstream.name) else {
-        return false;
-    };
-    let was_fenced_out = source.writable && channel.io_error.contains("offline mode");
-    was_fenced_out || !source.unacknowledged.is_empty()
 }
 
 /// Describes a data conflict, purged binlog or connection error on this channel.

@@ -12,6 +12,7 @@ mod phase;
 pub(crate) mod probe;
 mod rejoining;
 mod repair;
+mod retry_options;
 pub(crate) mod source;
 mod stale_connection;
 pub(crate) mod state;
@@ -105,6 +106,7 @@ fn run_phase(server: Available<'_>, replica: &mut Replica, local: &mut LocalStat
         Phase::ChangingSource => source::attach(server, replica, local).by(Rule::ChangeSource),
 
         // The channel acknowledges if it should, and delivers.
+        Phase::SettingRetryOptions => retry_options::set(server).by(Rule::ChangeSource),
         Phase::EnablingAcks(outcome) => steady::change_account_before(server, replica, outcome).by(Rule::ReconcileAcks),
         Phase::Reconnecting(outcome) => outcome.by(Rule::Reconnect),
         Phase::Broken(outcome) => outcome.by(Rule::ReplicationBroken),

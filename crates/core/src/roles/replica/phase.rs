@@ -5,7 +5,7 @@
 
 use super::available::Available;
 use super::state::Replica;
-use super::{diverged, errors, heartbeats, rejoining, repair, source, stale_connection};
+use super::{diverged, errors, heartbeats, rejoining, repair, retry_options, source, stale_connection};
 use crate::decision::Outcome;
 use crate::durability::{acks, history};
 use crate::local_state::LocalState;
@@ -55,6 +55,7 @@ pub(super) enum Phase<'a> {
     /// it through to this phase first.
     FencingFormerPrimary,
     ChangingSource,
+    SettingRetryOptions,
     EnablingAcks(Outcome),
     Reconnecting(Outcome),
     Broken(Outcome),
@@ -172,7 +173,12 @@ fn replicating<'a>(
     let Available { ctx, upstream, .. } = server;
     let growth = &local.receiver.growth;
 
-    if let Some(outcome) = acks::reconcile(ctx) {
+    let enable_acks = acks::reconcile(ctx);
+    let reconnects_anyway = enable_acks.is_some();
+    if retry_options::are_due(server, reconnects_anyway) {
+        return Err(Phase::SettingRetryOptions);
+    }
+    if let Some(outcome) = enable_acks {
         return Err(Phase::EnablingAcks(outcome));
     }
     if let Some(outcome) = stale_connection::reconnect(ctx, &mut replica.silence, growth, upstream.primary) {

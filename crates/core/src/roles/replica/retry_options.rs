@@ -1,0 +1,42 @@
+//! Gives an adopted channel the agent's retry options, so that it behaves like one that the agent has created.
+
+use super::available::Available;
+use crate::decision::Outcome;
+use crate::eligibility::rehearsals;
+use crate::model::action::{MysqlAction, MysqlKind};
+use crate::model::facts::IoThread;
+use crate::model::reason::Reason;
+use crate::model::records::{Progress, Role};
+use crate::retry;
+
+/// Returns whether the channel needs the options, and restarting its IO thread now risks nothing.
+pub(super) fn are_due(server: Available<'_>, reconnects_anyway: bool) -> bool {
+    let Available { ctx, upstream, .. } = server;
+    let Some(channel) = ctx.channel().filter(|channel| channel.has_other_retry_options) else {
+        return false;
+    };
+
+    // With a stopped applier, the change would purge the relay log.
+    if !channel.sql_running || !ctx.attempts(MysqlKind::SetRetryOptions).is_due(retry::RETRY_OPTIONS) {
+        return false;
+    }
+    if channel.io == IoThread::Connecting || reconnects_anyway {
+        return true;
+    }
+
+    // A connection can outlast its account or its certificate, so a new login must have been tried.
+    let own_record = ctx.view.snapshot.agents.get(ctx.me());
+    let can_log_in = own_record.is_some_and(|agent| rehearsals::between(&agent.record, upstream.name).is_none());
+    let request = ctx.view.snapshot.switchover.present();
+    let is_switching_over = request.is_some_and(|request| request.record.progress == Progress::Requested);
+    channel.io == IoThread::Yes && can_log_in && !is_switching_over
+}
+
+/// Sets the options.
+pub(super) fn set(server: Available<'_>) -> Outcome {
+    let text = format!(
+        "replicating from {}; setting the channel's retry options",
+        server.upstream.name
+    );
+    Outcome::wait(Role::Replica, Reason::Repointing, text).mysql(MysqlAction::SetRetryOptions)
+}
