@@ -10,7 +10,6 @@ use tokio::time::Instant;
 use super::Reporter;
 use crate::config::Config;
 use crate::local_server::target::own_target;
-use crate::mysql::actions::clone;
 use crate::mysql::admin::clone_checks::{self, GateError};
 use crate::mysql::connection::error::MysqlError;
 use crate::operations::session::{self, Tree};
@@ -247,10 +246,6 @@ async fn check_clone(
     let recipient = own_target(config);
     let donor = recipient.at(&donor.address)?;
 
-    // The checks below explain a server that does not answer.
-    if matches!(clone::has_plugin(&recipient).await, Ok(false)) {
-        return Err(clone::missing_plugin());
-    }
     match clone_checks::check(&plan, &recipient, &donor, &config.heartbeat.schema).await {
         Err(GateError::Mysql(MysqlError::AccessDenied { .. })) if agent.login_denied => {
             Err(Message::new("this server denies the agent's login")

@@ -94,7 +94,7 @@ async fn check_clone(restorer: &Restorer<'_>, cluster: &ClusterSnapshot, name: &
     let recipient = donor.at(&topology.members[name].address)?;
     if !clone::has_plugin(&recipient).await? {
         return Err(RestoreError::Obstacle(
-            "its mysqld needs a restart to load the clone plugin".into(),
+            "its agent has not loaded the clone plugin".into(),
         ));
     }
 

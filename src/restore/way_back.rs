@@ -40,13 +40,13 @@ impl<'a> Donors<'a> {
     }
 }
 
-/// Fails if no member could be the donor. Warns of each member that could not be cloned in turn, because its restart
-/// is best done while all members are in service.
+/// Fails if no member could be the donor. Warns of each member that could not be cloned in turn, because that
+/// is best fixed while all members are in service.
 pub(super) async fn check(restorer: &Restorer<'_>, sources: &Sources) -> Result<(), RestoreError> {
     let donors = Donors::ask(restorer.name(), sources).await;
     for name in &donors.lacking {
         let problem = format!("{name} has not loaded the clone plugin, which is needed to take the whole cluster back");
-        let warning = Message::new(problem).with_hint("it does so when its mysqld next starts with mysql-ha.cnf");
+        let warning = Message::new(problem).with_hint("see its agent's log for the reason");
         restorer.reporter.note(&format!("warning: {warning}"));
     }
     if !donors.ready.is_empty() {

@@ -55,25 +55,12 @@ impl<'a> Operator<'a> {
 
             if output.stderr.contains("repair another replica first") {
                 return refusals + 1;
-            } else if output.stderr.contains("add plugin-load-add=mysql_clone.so to my.cnf") {
-                self.restart_with_clone_plugin(self.cluster.host(host)).await;
             } else if self.prepare(&output.stderr).await && output.stderr.contains("--allow-data-loss") {
                 command.push_str(" --allow-data-loss");
             }
             sleep(PATIENCE).await;
         }
         panic!("the hints do not get '{command}' past the gate");
-    }
-
-    /// Stops mysqld, which the host's unit starts again, and waits until it is back.
-    async fn restart_with_clone_plugin(&self, host: &Host) {
-        host.add_mysqld_option("--plugin-load-add=mysql_clone.so");
-        host.execute(&["SHUTDOWN"]).await;
-
-        const LOADED: &str = "SELECT 1 FROM information_schema.PLUGINS WHERE PLUGIN_NAME = 'clone'";
-        let has_plugin = async || host.try_query::<u8>(LOADED).await?.pop().ok_or(String::new());
-        wait_for("mysqld has the clone plugin", LIMIT, has_plugin).await;
-        sleep(PATIENCE).await;
     }
 
     /// Runs the statements and the dumps in a message's hints. Returns whether data was saved.

@@ -18,7 +18,7 @@ pub(crate) const REPAIR: Retry = repair(secs(2));
 pub(crate) const REPAIR_CLEAN_STOP: Retry = repair(secs(30));
 /// Starting mysqld's unit. systemd gets the first delay to restart it.
 pub(crate) const START_MYSQLD: Retry = repair(secs(5));
-/// Loading the semi-sync plugins, which is first tried at once. Usually a privilege or the library is missing.
+/// Loading plugins, which is first tried at once. Usually a privilege or the library is missing.
 pub(crate) const LOAD_PLUGINS: Retry = repair(secs(10));
 
 // Replication.

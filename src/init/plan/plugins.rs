@@ -35,7 +35,7 @@ impl Plan {
         let server = input.server;
         let is_clone_plugin = plugin == "clone";
 
-        // A clone replaces `mysql.plugin`. The agent can then install semi-sync again, but not the clone plugin.
+        // A clone replaces `mysql.plugin`. With the option, `init` can read the outcome before any agent runs.
         if is_clone_plugin && self.will_clone(input) {
             return !server.option_plugins.contains(plugin);
         }
@@ -45,7 +45,7 @@ impl Plan {
 
         if is_clone_plugin {
             // Someone else's `plugin-load` may override our option.
-            return !self.installs_plugins() || server.option_plugins.is_empty();
+            return self.installs_plugins() && server.option_plugins.is_empty();
         }
         !self.installs_plugins() && !input.is_lossless() && !server.has_old_semi_sync()
     }

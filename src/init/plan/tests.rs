@@ -393,7 +393,7 @@ fn each_plugin_is_loaded_from_one_place() {
         "the operator's rows stay"
     );
     assert_eq!(places(Host::primary(), &[], &["rpl_semi_sync_master"], ""), " false");
-    assert_eq!(places(Host::replica(), &[], &[], "--join f"), "mysql_clone.so false");
+    assert_eq!(places(Host::replica(), &[], &[], "--join f"), " false");
     assert_eq!(
         places(Host::empty(), &["clone"], &[], "--join f --clone"),
         "mysql_clone.so false"
@@ -405,7 +405,7 @@ fn each_plugin_is_loaded_from_one_place() {
     };
     assert_eq!(
         places(replica, &["rpl_semi_sync_replica"], &[], "--join f"),
-        "semisync_source.so mysql_clone.so false"
+        "semisync_source.so false"
     );
 }
 

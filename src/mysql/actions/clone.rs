@@ -48,10 +48,9 @@ const STATUS: &str = "SELECT s.STATE AS state, CAST(s.BEGIN_TIME AS CHAR) AS beg
 pub async fn status(conn: &mut LazyConnection, limit: Duration) -> Result<CloneStatus, MysqlError> {
     let rows = match conn.rows(STATUS, limit).await {
         Err(error) if error.code() == Some(code::NO_SUCH_TABLE) => {
-            let error = Message::new("the clone plugin is not loaded on this server")
-                .with_hint("include packaging/mysql-ha.cnf in my.cnf and restart mysqld");
             return Ok(CloneStatus {
-                error,
+                no_plugin: true,
+                error: missing_plugin(),
                 ..CloneStatus::default()
             });
         }
@@ -68,6 +67,7 @@ pub async fn status(conn: &mut LazyConnection, limit: Duration) -> Result<CloneS
         _ => CloneState::None,
     };
     Ok(CloneStatus {
+        no_plugin: false,
         state,
         began: row.text("began"),
         error: row.text_or_empty("error").into(),
@@ -113,8 +113,6 @@ pub(crate) async fn start(
     control.persist_read_only().await?;
 
     let row = control.row(LOADED, "checking for the clone plugin").await?;
-    // INSTALL PLUGIN would not survive the clone's restart. Without the plugin's status table the outcome would be
-    // unknown, and the next attempt would destroy the cloned data.
     if row.number("loaded") != Some(1) {
         return Err(ControlError::NotInForce(missing_plugin().context("clone not started")));
     }
@@ -134,12 +132,12 @@ pub(crate) async fn start(
     Ok(ActionResult::Cloning { dropped })
 }
 
-const LOADED: &str = "SELECT COUNT(*) AS loaded FROM information_schema.PLUGINS \
+pub(super) const LOADED: &str = "SELECT COUNT(*) AS loaded FROM information_schema.PLUGINS \
      WHERE PLUGIN_NAME = 'clone' AND PLUGIN_STATUS = 'ACTIVE'";
 pub(crate) const INSTALL: &str = "INSTALL PLUGIN clone SONAME 'mysql_clone.so'";
 
 /// Describes a recipient without the plugin.
-pub(crate) fn missing_plugin() -> Message {
+fn missing_plugin() -> Message {
     Message::new("the clone plugin is not loaded on this server")
         .with_hint("add plugin-load-add=mysql_clone.so to my.cnf, as packaging/mysql-ha.cnf does, and restart mysqld")
 }

@@ -158,9 +158,9 @@ impl Control {
             }
             MysqlAction::ResetSemiSync { count } => reset_semi_sync::reset(self, *count).await,
             MysqlAction::ReleaseCommits { count } => release_commits::release(self, *count).await,
-            MysqlAction::LoadSemiSync { lift } => {
+            MysqlAction::LoadPlugins { lift, semi_sync } => {
                 self.reader.forget();
-                plugins::load(self, *lift).await
+                plugins::load(self, *lift, *semi_sync).await
             }
             MysqlAction::CommitMarker => self.commit_marker().await,
             MysqlAction::RemoveSource => enable_writes::forget_source(self).await,

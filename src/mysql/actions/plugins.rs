@@ -1,9 +1,9 @@
-//! Loads the semi-sync plugins into a running server.
+//! Loads the semi-sync and clone plugins into a running server.
 
 use mysql_ha_core::model::message::Message;
 
 use super::control::Control;
-use super::disable_writes;
+use super::{clone, disable_writes};
 use crate::mysql::admin::grants;
 use crate::mysql::connection::dialect::SemiSync;
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
@@ -14,10 +14,12 @@ use crate::mysql::replication::semisync::{self, Side};
 struct Missing {
     plugin: &'static str,
     library: &'static str,
+    is_semi_sync: bool,
 }
 
-/// Lists the sides that have no plugin loaded. Uses the new names, which all supported versions have.
-async fn missing(conn: &mut LazyConnection) -> Result<Vec<Missing>, ControlError> {
+/// Lists the plugins that are not loaded, those of semi-sync only if `semi_sync`. They have the new names, which all
+/// supported versions know.
+async fn missing(conn: &mut LazyConnection, semi_sync: bool) -> Result<Vec<Missing>, ControlError> {
     let sides: [(Side, &'static str); 2] = [
         (SemiSync::source, "semisync_source.so"),
         (SemiSync::replica, "semisync_replica.so"),
@@ -25,20 +27,34 @@ async fn missing(conn: &mut LazyConnection) -> Result<Vec<Missing>, ControlError
 
     let mut missing = Vec::new();
     for (side, library) in sides {
-        if semisync::is_enabled(conn, side).await?.is_none() {
+        if semi_sync && semisync::is_enabled(conn, side).await?.is_none() {
             missing.push(Missing {
                 plugin: side(SemiSync::New),
                 library,
+                is_semi_sync: true,
             });
         }
+    }
+
+    let clone = conn.row(clone::LOADED, STATEMENT_TIMEOUT).await;
+    if !clone.doing("checking for the clone plugin")?.is_on("loaded") {
+        missing.push(Missing {
+            plugin: "clone",
+            library: "mysql_clone.so",
+            is_semi_sync: false,
+        });
     }
     Ok(missing)
 }
 
-/// Executes `MysqlAction::LoadSemiSync`: installs the missing plugins, without enabling them. A replica needs
+/// Executes `MysqlAction::LoadPlugins`: installs the missing plugins, without enabling them. A replica needs
 /// `lift_super_read_only`. See [`mysql_ha_core::durability::plugins`] for the hazards.
-pub(crate) async fn load(control: &mut Control, lift_super_read_only: bool) -> Result<ActionResult, ControlError> {
-    let missing = missing(&mut control.conn).await?;
+pub(crate) async fn load(
+    control: &mut Control,
+    lift_super_read_only: bool,
+    semi_sync: bool,
+) -> Result<ActionResult, ControlError> {
+    let missing = missing(&mut control.conn, semi_sync).await?;
     if missing.is_empty() {
         return Ok(ActionResult::Done);
     }
@@ -48,14 +64,14 @@ pub(crate) async fn load(control: &mut Control, lift_super_read_only: bool) -> R
         .doing("reading the agent's privileges")?;
     if !grants.can_insert("mysql", "plugin") {
         return Err(ControlError::NotInForce(
-            Message::new("cannot load the semi-sync plugins: the agent lacks INSERT on mysql.plugin").with_hint(
+            Message::new("cannot load plugins: the agent lacks INSERT on mysql.plugin").with_hint(
                 "run packaging/grants.sql on the primary, or include packaging/mysql-ha.cnf in my.cnf and restart \
                  mysqld",
             ),
         ));
     }
 
-    if lift_super_read_only {
+    if lift_super_read_only && control.state().await?.fenced {
         install_on_replica(control, &missing).await?;
     } else {
         install(&mut control.conn, &missing).await?;
@@ -64,15 +80,22 @@ pub(crate) async fn load(control: &mut Control, lift_super_read_only: bool) -> R
 }
 
 async fn install(conn: &mut LazyConnection, missing: &[Missing]) -> Result<(), ControlError> {
-    for Missing { plugin, library } in missing {
+    for Missing {
+        plugin,
+        library,
+        is_semi_sync,
+    } in missing
+    {
         let sql = format!("INSTALL PLUGIN {plugin} SONAME '{library}'");
         conn.run(&sql, STATEMENT_TIMEOUT)
             .await
-            .doing("loading the semi-sync plugins (see packaging/mysql-ha.cnf)")?;
+            .doing("loading a plugin (see packaging/mysql-ha.cnf)")?;
 
         // my.cnf may enable the plugin, but only the controller may decide that.
-        let sql = format!("SET GLOBAL {plugin}_enabled=OFF");
-        conn.run(&sql, STATEMENT_TIMEOUT).await.doing("disabling semi-sync")?;
+        if *is_semi_sync {
+            let sql = format!("SET GLOBAL {plugin}_enabled=OFF");
+            conn.run(&sql, STATEMENT_TIMEOUT).await.doing("disabling semi-sync")?;
+        }
     }
     Ok(())
 }

@@ -85,6 +85,8 @@ const SETTINGS: &str = concat!(
      ",
     restarts_read_only!(),
     " AS restarts_closed, \
+     NOT EXISTS (SELECT 1 FROM information_schema.PLUGINS WHERE PLUGIN_STATUS = 'ACTIVE' \
+      AND PLUGIN_NAME = 'clone') AS no_clone, \
      (SELECT GROUP_CONCAT(PLUGIN_NAME) FROM information_schema.PLUGINS WHERE PLUGIN_STATUS = 'ACTIVE' \
       AND PLUGIN_NAME LIKE 'rpl_semi_sync_%') AS semi_sync"
 );
@@ -311,6 +313,7 @@ impl Reader {
             super_read_only: globals.is_on("super_read_only"),
             offline_mode: globals.is_on("offline_mode"),
             uptime,
+            no_clone_plugin: settings.row.is_on("no_clone"),
             persisted_read_only: settings.row.is_on("restarts_closed"),
             executed,
             purged: globals.gtids("purged", connection.at())?,

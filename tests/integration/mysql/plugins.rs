@@ -31,7 +31,7 @@ async fn plugins_are_loaded_without_a_restart() {
     };
     act(&replica, follow).await.unwrap();
 
-    let load = |lift| MysqlAction::LoadSemiSync { lift };
+    let load = |lift| MysqlAction::LoadPlugins { lift, semi_sync: true };
     let unasked = refused(&replica, load(false)).await;
     assert!(unasked.contains("read-only"), "{unasked}");
     primary

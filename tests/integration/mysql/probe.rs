@@ -461,7 +461,10 @@ async fn semi_sync_state_is_not_cached() {
     assert!(refused.contains("plugin is not loaded"), "{refused}");
     // Loads the plugin on a connection other than the reader's.
     control
-        .execute(&MysqlAction::LoadSemiSync { lift: false })
+        .execute(&MysqlAction::LoadPlugins {
+            lift: false,
+            semi_sync: true,
+        })
         .await
         .unwrap();
     assert!(

@@ -113,13 +113,8 @@ async fn cluster_goes_back_to_before_a_dropped_table() {
     is_ready(db1);
     println!("{}", run(db2, &restore));
 
-    // An adopted replica loads the clone plugin at its next start. This one misses the whole restore instead.
+    // One replica misses the whole restore.
     let go_back = documented::GO_BACK.text();
-    let (_, refusal) = db2.machine.try_shell(&format!("({go_back}) || echo exit $?"));
-    assert!(
-        refusal.contains("exit 5") && refusal.contains("clone plugin"),
-        "{refusal}"
-    );
     run(db3, "systemctl stop mysql-ha-agent mysql-ha-guard");
     for _ in 0..2 {
         println!("{}", run(db2, &format!("{} --allow-no-failover", go_back.trim_end())));
@@ -172,7 +167,6 @@ async fn backups_start_new_clusters() {
         "SET sql_log_bin=0; SET GLOBAL super_read_only=OFF; ALTER USER root@localhost IDENTIFIED WITH \
          caching_sha2_password BY \"\"; UNINSTALL PLUGIN auth_socket; SET GLOBAL super_read_only=ON",
     );
-    // An adopted replica loads the clone plugin at its next start.
     run(
         db3,
         "systemctl restart mysql && systemctl start mysql-ha-guard mysql-ha-agent",

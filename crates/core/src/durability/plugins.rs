@@ -1,5 +1,5 @@
-//! Loads missing semi-sync plugins at runtime. Otherwise an adopted `lossless` cluster would stay degraded until each
-//! mysqld was restarted with `packaging/mysql-ha.cnf`.
+//! Loads missing plugins at runtime. Otherwise an adopted cluster would stay degraded, and could clone no member, until
+//! each mysqld was restarted with `packaging/mysql-ha.cnf`.
 //!
 //! `super_read_only` prevents that, so a replica disables it for a fraction of a second. `read_only` stays on, and only
 //! administrators could write. The hazards and their rules:
@@ -27,7 +27,7 @@ use crate::retry;
 /// An applier transaction that runs this long postpones loading.
 const LONG_TRANSACTION: Duration = Duration::from_secs(1);
 
-/// A pending installation of the semi-sync plugins.
+/// A pending installation of plugins.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Loading {
     /// When the current attempt was requested. `None` between attempts.
@@ -38,7 +38,7 @@ pub(crate) struct Loading {
     due: Moment,
 }
 
-/// Returns the action that loads the plugins, if `lossless` needs them and an attempt is due. `lift` is true on a
+/// Returns the action that loads the missing plugins, if an attempt is due. `lift` is true on a
 /// replica, where `super_read_only` must be disabled briefly.
 pub(crate) fn load(
     ctx: &Context<'_>,
@@ -50,11 +50,13 @@ pub(crate) fn load(
         return None;
     }
 
-    let semi_sync = ctx.facts()?.semi_sync;
-    let durability = &ctx.topology()?.record.durability;
-    let are_needed = durability.has_sync_set() || ctx.view.config.durability == DurabilityMode::Lossless;
-    let are_loaded = semi_sync.source.is_some() && semi_sync.replica.is_some();
-    if !are_needed || are_loaded {
+    let facts = ctx.facts()?;
+    let has_sync_set = ctx
+        .topology()
+        .is_some_and(|topology| topology.record.durability.has_sync_set());
+    let semi_sync = has_sync_set || ctx.view.config.durability == DurabilityMode::Lossless;
+    let lacks_semi_sync = semi_sync && (facts.semi_sync.source.is_none() || facts.semi_sync.replica.is_none());
+    if !lacks_semi_sync && !facts.no_clone_plugin {
         *state = None;
         return None;
     }
@@ -75,10 +77,10 @@ pub(crate) fn load(
     let asked = *loading.asked.get_or_insert(ctx.now);
 
     // Repeat the action until it returns, because a busy executor drops actions.
-    let attempts = ctx.attempts(MysqlKind::LoadSemiSync);
+    let attempts = ctx.attempts(MysqlKind::LoadPlugins);
     let has_returned = attempts.returned_at() >= Some(asked);
     if !has_returned {
-        return Some(MysqlAction::LoadSemiSync { lift });
+        return Some(MysqlAction::LoadPlugins { lift, semi_sync });
     }
 
     // The plugins are not seen yet, so schedule another attempt.

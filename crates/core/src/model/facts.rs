@@ -47,6 +47,8 @@ pub struct ServerFacts {
     pub no_replica_updates: bool,
     /// `@@performance_schema` is OFF.
     pub no_performance_schema: bool,
+    /// The clone plugin is not loaded.
+    pub no_clone_plugin: bool,
     /// Descriptions of the binary log filters, such as `binlog_do_db`.
     pub log_filters: Vec<String>,
     /// Why `log_filters` exclude the heartbeat. `None` if heartbeats are logged.

@@ -103,6 +103,8 @@ pub struct CloneProgress {
 /// The status of a server's last clone (`performance_schema.clone_status`, `clone_progress`).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CloneStatus {
+    /// The plugin is not loaded, so nothing is known.
+    pub no_plugin: bool,
     /// The overall state.
     pub state: CloneState,
     /// The start time as reported by the server. `None` if there was no clone or the plugin is missing.

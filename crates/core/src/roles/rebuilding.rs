@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::context::Context;
 use crate::decision::{Outcome, Ruling};
+use crate::durability::plugins;
 use crate::local_state::LocalState;
 use crate::model::action::{MysqlAction, MysqlKind, Op, Purpose};
 use crate::model::message::Message;
@@ -37,7 +38,7 @@ impl Rebuilding {
     pub(crate) fn step(&mut self, ctx: &Context<'_>, local: &mut LocalState, record: &CloneRecord) -> Ruling {
         let (rule, outcome) = match restart::after_clone(ctx, &mut local.restart) {
             Some(start) => (Rule::StartAfterClone, start),
-            None => (Rule::MonitorClone, monitor(ctx, self, &mut local.cloning, record)),
+            None => (Rule::MonitorClone, monitor(ctx, self, local, record)),
         };
         outcome.with_stance(Stance::Abstains).by(rule)
     }
@@ -50,6 +51,8 @@ enum Phase<'a> {
     /// The action that starts the clone is pending.
     Beginning,
     Running(&'a CloneProgress),
+    /// mysqld has restarted without the plugin, which only `mysql.plugin` had named. A clone replaces that table.
+    WithoutPlugin,
     Complete,
     /// The clone failed or never started.
     Broken(Message),
@@ -61,6 +64,9 @@ fn phase<'a>(ctx: &Context<'a>, last: Option<&Attempt>, record: &CloneRecord) ->
         return phase_before_start(ctx, last, record);
     };
     let status = &progress.status;
+    if status.no_plugin && ctx.healthy() && progress.incarnation != record.incarnation {
+        return Phase::WithoutPlugin;
+    }
     let is_earlier_clone = status.began == record.before;
     if !ctx.healthy() || is_earlier_clone {
         return phase_before_start(ctx, last, record);
@@ -104,14 +110,14 @@ fn phase_before_start<'a>(ctx: &Context<'a>, last: Option<&Attempt>, record: &Cl
 }
 
 /// Drives an unfinished clone to completion, and keeps the server out of elections and replication meanwhile.
-fn monitor(ctx: &Context<'_>, state: &mut Rebuilding, last: &mut Option<Attempt>, record: &CloneRecord) -> Outcome {
+fn monitor(ctx: &Context<'_>, state: &mut Rebuilding, local: &mut LocalState, record: &CloneRecord) -> Outcome {
     if let Some(ops) = quorum::withdraw_ops(ctx) {
         let text = "a clone is replacing this server's data; withdrawing its vote";
         return clone::waiting(text).write(Purpose::Withdraw, ops).urgent();
     }
 
     let donor = &record.donor;
-    let current_phase = phase(ctx, last.as_ref(), record);
+    let current_phase = phase(ctx, local.cloning.as_ref(), record);
     if !matches!(current_phase, Phase::Broken(_)) {
         state.failed_at = None;
     }
@@ -123,9 +129,22 @@ fn monitor(ctx: &Context<'_>, state: &mut Rebuilding, last: &mut Option<Attempt>
             "cloning from {donor}: waiting for the local MySQL server to respond"
         )),
         Phase::Running(progress) => report_progress(ctx, record, progress),
+        Phase::WithoutPlugin => load_plugin(ctx, local, donor),
         Phase::Complete => finish(ctx, record),
-        Phase::Broken(why) => handle_failure(ctx, state, last, record, why),
+        Phase::Broken(why) => handle_failure(ctx, state, &mut local.cloning, record, why),
     }
+}
+
+/// Loads the plugin, which then shows how the clone has ended.
+fn load_plugin(ctx: &Context<'_>, local: &mut LocalState, donor: &str) -> Outcome {
+    let mut text = Message::new(format!("cloning from {donor}: loading the clone plugin again"));
+    if let Some(failure) = ctx.attempts(MysqlKind::LoadPlugins).failure() {
+        text = text.and(failure.why.clone());
+    }
+
+    let lift_read_only = true;
+    let load = plugins::load(ctx, &mut local.loading, &local.eligibility.progress, lift_read_only);
+    clone::waiting(text).maybe_mysql(load)
 }
 
 /// Reports that mysqld has exited, and whether the operator must start it.

@@ -266,7 +266,7 @@ fn durability_settings(case: Add<'_>) {
     case(
         Rule::SteadyPrimary,
         "primary",
-        "LoadSemiSync",
+        "LoadPlugins",
         "lossless, and the plugin is not loaded",
         in_async().with(|w| w.facts().semi_sync.source = None),
     );

@@ -1,4 +1,4 @@
-//! Loading the semi-sync plugins on a server that was started without them.
+//! Loading plugins on a server that was started without them.
 
 use fixtures::world::{World, names, primary, replica};
 use mysql_ha_core::decision::Decision;
@@ -12,7 +12,7 @@ use super::eligibility::later;
 /// If the decision loads the plugins, returns whether it disables `super_read_only` to do so.
 fn loads(decision: &Decision) -> Option<bool> {
     decision.outcome.actions.iter().find_map(|action| match action {
-        Action::Mysql(MysqlAction::LoadSemiSync { lift }) => Some(*lift),
+        Action::Mysql(MysqlAction::LoadPlugins { lift, .. }) => Some(*lift),
         _ => None,
     })
 }
@@ -25,7 +25,7 @@ fn without() -> World {
 /// Fails the load. `touched` is false if another session's lock prevented the attempt.
 fn fails(world: &mut World, touched: bool) {
     let why = "no such library";
-    world.failed(MysqlKind::LoadSemiSync, why, world.now, touched);
+    world.failed(MysqlKind::LoadPlugins, why, world.now, touched);
 }
 
 #[test]
@@ -49,6 +49,20 @@ fn plugins_are_loaded_in_lossless_mode() {
     );
     world.view.config.durability = DurabilityMode::Async;
     assert_eq!(loads(&world.step()), None);
+}
+
+#[test]
+fn the_clone_plugin_is_loaded_in_any_mode() {
+    let mut world = without().with(|w| {
+        w.topology().durability.mode = DurabilityMode::Async;
+        w.view.config.durability = DurabilityMode::Async;
+        w.facts().no_clone_plugin = true;
+    });
+    let only_clone = Action::Mysql(MysqlAction::LoadPlugins {
+        lift: true,
+        semi_sync: false,
+    });
+    assert_eq!(world.step().outcome.actions, [only_clone]);
 }
 
 #[test]

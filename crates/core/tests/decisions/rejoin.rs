@@ -190,6 +190,7 @@ fn progress_in(state: CloneState) -> CloneProgress {
     CloneProgress {
         incarnation: "db2/1".into(),
         status: CloneStatus {
+            no_plugin: false,
             omitted: Vec::new(),
             began: Some("now".into()),
             state,

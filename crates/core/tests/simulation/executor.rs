@@ -377,7 +377,7 @@ impl World {
             MysqlAction::DisconnectReplicas { .. } => panic!("server {i} has no unmanaged replicas"),
             MysqlAction::SetRetryOptions => panic!("server {i} has other retry options"),
             // Simulated servers start with the plugins loaded.
-            MysqlAction::LoadSemiSync { .. } => panic!("server {i} lacks plugins"),
+            MysqlAction::LoadPlugins { .. } => panic!("server {i} lacks plugins"),
             MysqlAction::FlushBinaryLog
             | MysqlAction::EndLoginDelays
             | MysqlAction::SetSuperReadOnly

@@ -620,6 +620,7 @@ impl Mysqld {
             offline_mode: self.offline,
             uptime: None,
             persisted_read_only: self.persisted_read_only,
+            no_clone_plugin: false,
             executed: self.executed.gtids(),
             purged: GtidSet::new(),
             committing: to_gtids(&self.awaiting_acknowledgement().collect()),

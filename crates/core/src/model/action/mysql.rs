@@ -162,10 +162,12 @@ pub enum MysqlAction {
         /// The ack count afterwards, above 0.
         count: u32,
     },
-    /// Install the missing semi-sync plugins, without enabling them. mysqld then loads them at every start.
-    LoadSemiSync {
+    /// Install the clone plugin, if it is missing. mysqld then loads it at every start.
+    LoadPlugins {
         /// Briefly clear a replica's `super_read_only`, which forbids the installation. `read_only` stays on.
         lift: bool,
+        /// Likewise the semi-sync plugins, without enabling them.
+        semi_sync: bool,
     },
     /// Commit a marker on a separate connection, without waiting for the result. This releases blocked commits that a
     /// replica received before it enabled semi-sync (`docs/internals/hazards.md#16-stuck-commits`).
@@ -338,7 +340,7 @@ impl MysqlKind {
                 | Self::Acknowledge
                 | Self::SetRetryOptions
                 | Self::Fetch
-                | Self::LoadSemiSync
+                | Self::LoadPlugins
         )
     }
 
@@ -375,7 +377,7 @@ impl MysqlKind {
             Self::AwaitAcknowledgements => "configure source semi-sync",
             Self::ResetSemiSync => "reset source semi-sync",
             Self::ReleaseCommits => "release deadlocked commits",
-            Self::LoadSemiSync => "install semi-sync plugins",
+            Self::LoadPlugins => "install plugins",
             Self::CommitMarker => "commit marker",
             Self::RemoveSource => "remove replication source",
             Self::EnableWrites => "enable writes",
