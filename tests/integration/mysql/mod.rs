@@ -11,6 +11,7 @@ mod control;
 mod diverged;
 mod drain;
 mod eviction;
+mod failed_steps;
 mod fence;
 mod fence_budget;
 mod hostile_clients;
