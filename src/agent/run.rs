@@ -15,7 +15,7 @@ use super::control_loop::ControlLoop;
 use super::effects::certificate::watch_certificate;
 use super::effects::comparison::compare_when_due;
 use super::effects::connections::watch_connections;
-use super::effects::events::record_disabled_events;
+use super::effects::events::manage_events;
 use super::effects::executors::MysqlExecutor;
 use super::effects::fencer::{Fencer, PanicFlag, on_panic};
 use super::effects::flow_control::{apply_delay, remove_delay};
@@ -287,7 +287,7 @@ fn protect_from_swapping() {
 fn start_recorders(ctx: &TaskContext) {
     let config = ctx.config.clone();
     tokio::task::spawn_blocking(move || home::record(&config));
-    tokio::spawn(record_disabled_events(ctx.clone()));
+    tokio::spawn(manage_events(ctx.clone()));
     tokio::spawn(record_last_seen(ctx.clone()));
     tokio::spawn(watch_errant(ctx.clone()));
 }

@@ -67,10 +67,10 @@ pub(crate) async fn enable_writes(
 
     clear_read_only(&mut control.conn, not_after).await?;
 
-    let target = control.conn.target();
-    tokio::spawn(lock_waits::unblock_first_writes(target.clone(), reader_locks));
-    // Enabling events must not delay the promotion.
-    tokio::spawn(events::enable(target.clone(), control.settings.schema.clone()));
+    tokio::spawn(lock_waits::unblock_first_writes(
+        control.conn.target().clone(),
+        reader_locks,
+    ));
     Ok(ActionResult::Done)
 }
 

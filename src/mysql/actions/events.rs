@@ -4,7 +4,7 @@
 //! or the event's behaviour and privileges would change. MySQL keeps its `sql_mode` and time zone. Naming another
 //! definer needs `SET_ANY_DEFINER` (before 8.2: `SET_USER_ID`) or `SUPER`.
 //!
-//! **Events are listed and altered under the backup lock,** which blocks the DDL of all other sessions ("LOCK INSTANCE
+//! **An event is read and altered under the backup lock,** which blocks the DDL of all other sessions ("LOCK INSTANCE
 //! FOR BACKUP" in the manual). Otherwise a client could replace an event in between, and its code would get the listed
 //! definer's privileges.
 //!
@@ -195,22 +195,20 @@ async fn take_over_all(target: Target, schema: &str) -> Result<(), MysqlError> {
     let connection = super::heartbeats::open(&mut conn, STATEMENT_TIMEOUT, STATEMENT_TIMEOUT).await?;
     let disabled = read_records(connection, schema, STATEMENT_TIMEOUT).await?.disabled;
 
-    let mut tried = BTreeSet::new();
-    while !untried(connection, &tried).await?.is_empty() {
+    let sql = format!("SELECT EVENT_SCHEMA AS db, EVENT_NAME AS name FROM information_schema.EVENTS WHERE {INHERITED}");
+    let mut remaining = connection.rows(&sql, STATEMENT_TIMEOUT).await?;
+    while !remaining.is_empty() {
         await_acknowledgement(connection, schema).await?;
         connection.run("LOCK INSTANCE FOR BACKUP", STATEMENT_TIMEOUT).await?;
 
-        // List the events again, now that no client can replace one.
-        let events = untried(connection, &tried).await?;
         let started = Instant::now();
-        for event in &events {
-            if started.elapsed() >= BATCH_TIME {
-                break;
+        while started.elapsed() < BATCH_TIME
+            && let Some(listed) = remaining.pop()
+        {
+            // Read the event only now that no client can replace it.
+            if let Some(event) = read_inherited(connection, &listed).await? {
+                take_over(connection, &event, disabled.contains(&qualified_name(&event))).await?;
             }
-
-            let name = qualified_name(event);
-            take_over(connection, event, disabled.contains(&name)).await?;
-            tried.insert(name);
         }
 
         connection.run("UNLOCK INSTANCE", STATEMENT_TIMEOUT).await?;
@@ -283,13 +281,14 @@ async fn await_acknowledgement(connection: &mut Connection, schema: &str) -> Res
     }
 }
 
-/// Lists the inherited events whose names are not in `tried`.
-async fn untried(connection: &mut Connection, tried: &BTreeSet<String>) -> Result<Vec<Row>, MysqlError> {
-    let mut events = connection
-        .rows(&format!("{EVENTS} WHERE {INHERITED}"), STATEMENT_TIMEOUT)
-        .await?;
-    events.retain(|row| !tried.contains(&qualified_name(row)));
-    Ok(events)
+/// Reads the event with the `db` and `name` of `listed`, unless it is no longer an inherited one.
+async fn read_inherited(connection: &mut Connection, listed: &Row) -> Result<Option<Row>, MysqlError> {
+    let sql = format!(
+        "{EVENTS} WHERE EVENT_SCHEMA = {} AND EVENT_NAME = {} AND {INHERITED}",
+        literal(&listed.text_or_empty("db")),
+        literal(&listed.text_or_empty("name"))
+    );
+    Ok(connection.rows(&sql, STATEMENT_TIMEOUT).await?.pop())
 }
 
 /// Enables one event, or disables it if it `is_disabled` on the old primary, and logs the result. Fails only if a retry

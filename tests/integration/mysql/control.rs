@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mysql_ha_agent::mysql::actions::control::{ActionResult, Control, ControlError, Settings};
 use mysql_ha_agent::mysql::actions::enable_writes;
-use mysql_ha_agent::mysql::actions::events::record_disabled;
+use mysql_ha_agent::mysql::actions::events::{self, record_disabled};
 use mysql_ha_agent::mysql::admin::grants;
 use mysql_ha_agent::mysql::connection::{Connection, LazyConnection, Target};
 use mysql_ha_agent::os::clock;
@@ -45,6 +45,12 @@ pub(crate) async fn follow(server: &Server, primary: &Server) -> Result<ActionRe
         acknowledge: false,
     };
     act(server, action).await
+}
+
+/// Does what the agent's task does after a promotion.
+pub(crate) async fn enable_events(server: &Server) {
+    let should_retry = events::enable(server.agent(), "mysql_ha".into()).await;
+    assert!(!should_retry);
 }
 
 async fn fetch(server: &Server, from: &Server, set: &GtidSet, limit: Duration) -> Result<ActionResult, ControlError> {
@@ -547,6 +553,7 @@ async fn disabled_events_stay_disabled_after_a_promotion() {
     record_disabled(&mut LazyConnection::new(replica.agent()), "mysql_ha", LONG)
         .await
         .unwrap();
+    enable_events(&replica).await;
     replica
         .until(&format!("{} = 'made_off,put_off'", with("DISABLED")))
         .await;

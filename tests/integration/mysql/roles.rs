@@ -10,7 +10,7 @@ use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::server::Heartbeat;
 use support::mysqld::{LONG, Server};
 
-use super::control::{act, executed, follow, open_until, pair, status};
+use super::control::{act, enable_events, executed, follow, open_until, pair, status};
 use super::fence::session;
 use super::probe::{LIMIT, primary, prober, tried};
 
@@ -21,6 +21,7 @@ async fn hand_over(from: &Server, to: &Server) {
     from.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
     to.catch_up(from).await;
     open_until(to, clock::now() + LONG).await.unwrap();
+    enable_events(to).await;
     assert_eq!(follow(from, to).await.unwrap(), ActionResult::Done);
 }
 

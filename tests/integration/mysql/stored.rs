@@ -10,7 +10,7 @@ use mysql_ha_core::model::action::MysqlAction;
 use support::mysqld::{LONG, Server};
 use support::stored;
 
-use super::control::{act, follow, open_until, pair};
+use super::control::{act, enable_events, follow, open_until, pair};
 use super::probe::{facts_of, outcome, prober};
 
 async fn load(server: &Server, commit: &str) {
@@ -55,6 +55,7 @@ async fn the_heartbeat_table_of_every_release_keeps_working() {
         // Only the stored row tells the new primary which event was disabled.
         primary.root_runs(&["SET GLOBAL super_read_only = ON"]).await;
         open_until(&replica, clock::now() + LONG).await.unwrap();
+        enable_events(&replica).await;
         follow(&primary, &replica).await.unwrap();
         std::mem::swap(&mut primary, &mut replica);
         let events =
