@@ -35,8 +35,10 @@ pub(crate) async fn run(config: Config) -> Result<(), SubcommandError> {
         None
     };
 
-    let options = router_options(route);
-    raise_file_limit(route.max_connections);
+    let options = Options {
+        max_connections: fit_file_limit(route.max_connections),
+        ..router_options(route)
+    };
 
     let (_state_dir_lock, cache) = match open_cache(&route.state_dir) {
         Ok((lock, cache)) => (Some(lock), Some(cache)),
@@ -104,16 +106,26 @@ fn ignore_hangups() -> impl Future<Output = ()> {
     }
 }
 
-/// Raises the open file limit. Each connection needs two descriptors.
-fn raise_file_limit(connections: usize) {
-    let wanted = (2 * connections + LIMITS.streams + OTHER_FILES) as u64;
-    let allowed = raise_open_files(wanted);
-    if allowed < wanted {
-        let text =
-            format!("the open file limit is {allowed}, but route.max_connections = {connections} needs {wanted}");
-        let message = Message::new(text).with_hint("raise LimitNOFILE= in the unit, or lower route.max_connections");
-        warn!(event = "few_files", "{message}");
+/// Raises the open file limit for `connections`, and returns how many it allows. Each needs two descriptors. A router
+/// without a free descriptor could not even accept a client to refuse it.
+fn fit_file_limit(connections: usize) -> usize {
+    let reserved = LIMITS.streams + OTHER_FILES;
+    let wanted = 2 * connections + reserved;
+    let allowed = usize::try_from(raise_open_files(wanted as u64)).unwrap_or(usize::MAX);
+    if allowed >= wanted {
+        return connections;
     }
+
+    // A tiny limit is shared, so that some clients can connect.
+    let possible = (allowed - reserved.min(allowed / 2)) / 2;
+    let possible = possible.min(connections);
+    let text = format!(
+        "the open file limit is {allowed}, but route.max_connections = {connections} needs {wanted}; allowing \
+         {possible} connections"
+    );
+    let message = Message::new(text).with_hint("raise LimitNOFILE= in the unit, or lower route.max_connections");
+    warn!(event = "few_files", "{message}");
+    possible
 }
 
 fn session_options(config: &Config) -> SessionOptions {
