@@ -206,6 +206,7 @@ impl Guard {
 
     /// Runs one cycle and returns how long to sleep.
     async fn cycle(&mut self) -> Duration {
+        let proven = self.state.report.proven.clone();
         let (verdict, answer) = self.decide().await;
         let pause = match verdict.action.clone() {
             Action::Fence { within, lease } => {
@@ -224,7 +225,11 @@ impl Guard {
             }
             Action::Wait(fence_at) => {
                 self.log_decision(&verdict, answer.as_ref());
-                self.stay_ready(fence_at, answer.as_ref()).await
+                let pause = self.stay_ready(fence_at, answer.as_ref()).await;
+                if self.state.report.proven != proven && self.is_abandoned() {
+                    self.start_hook(Reason::LeaseLost);
+                }
+                pause
             }
             Action::Query => POLL_INTERVAL,
         };
@@ -233,6 +238,13 @@ impl Guard {
         self.check_agent();
         self.notifier.cycle_completed(clock::now());
         pause
+    }
+
+    /// Returns whether mysqld is down, and the agent has not released its lease. Nothing needs a fence then, but nobody
+    /// else withdraws a virtual IP.
+    fn is_abandoned(&mut self) -> bool {
+        let has_lease = self.files.lease().is_some_and(|lease| lease.until.is_some());
+        has_lease && self.state.down == Some(true) && !self.observe
     }
 
     /// Maintains the fencing connections while no fence is due, and returns how long to sleep. `fence_at` is when

@@ -25,7 +25,8 @@ pub struct AgentState {
     pub until_on: Option<String>,
     /// See `Server::high_water`.
     pub high_water: HighWaterMark,
-    /// The epoch for which `post_promote` has run in this boot, but `post_demote` has not.
+    /// The epoch for which `post_promote` has run in this boot, but `post_demote` has not. It is 0 while the effects
+    /// of that hook may be incomplete.
     pub promoted_epoch: Option<u64>,
     /// The controller's part.
     pub controller: DurableState,

@@ -119,6 +119,42 @@ fn a_virtual_ip_moves_with_the_primary() {
     });
 }
 
+#[test]
+#[ignore = "needs root"]
+fn a_virtual_ip_leaves_a_host_whatever_has_died() {
+    run("virtual_ip_after_deaths", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, with_virtual_ip()).await;
+        let cluster = &bed.cluster;
+        let is_held_by = async |host: &str| {
+            let check = async || match holders(cluster) {
+                holders if holders == [host] => Ok(()),
+                holders => Err(format!("{holders:?}")),
+            };
+            wait_for(&format!("only {host} has the address"), LIMIT, check).await;
+        };
+        is_held_by("db1").await;
+
+        // Only the agent returns, and never sees its mysqld run.
+        let db1 = cluster.host("db1");
+        for kind in [Kind::Guard, Kind::Agent, Kind::Mysqld] {
+            db1.kill(kind);
+        }
+        let second = bed.failed_over_from("db1").await;
+        db1.start(Kind::Agent);
+        is_held_by(&second).await;
+        db1.start(Kind::Guard);
+        bed.returns("db1", &second).await;
+
+        // Only the guard survives.
+        cluster.host(&second).kill(Kind::Agent);
+        cluster.host(&second).kill(Kind::Mysqld);
+        let third = bed.failed_over_from(&second).await;
+        is_held_by(&third).await;
+        bed.end().await;
+    });
+}
+
 /// A hook that logs each event to stdout and to `events`. `pre_promote` exits with the code in the file `verdict`.
 const HOOK_SCRIPT: &str = r#"echo "hears of $MYSQL_HA_EVENT"
 echo "$MYSQL_HA_EVENT epoch=$MYSQL_HA_EPOCH reason=$MYSQL_HA_REASON old=$MYSQL_HA_OLD_PRIMARY new=$MYSQL_HA_NEW_PRIMARY" >> "$0/events"

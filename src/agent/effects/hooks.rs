@@ -16,7 +16,7 @@ use crate::config::sections::{CommandLine, Hooks};
 use crate::os::clock;
 use crate::os::programs::hook::Hook;
 use mysql_ha_core::context::Context;
-use mysql_ha_core::hooks::events::{Call, Event, HookTracker};
+use mysql_ha_core::hooks::events::{Call, Event, HookTracker, UNFINISHED};
 use mysql_ha_core::model::action::{AwaitedHook, Op, Path, Purpose, Record, Write};
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::reason::Reason;
@@ -35,7 +35,7 @@ pub enum HookRequest {
 
 const QUEUE_CAPACITY: usize = 32;
 
-/// How long `pre_demote` waits for its attempt to be persisted.
+/// How long a hook waits for its attempt to be persisted.
 const PERSIST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A queued hook.
@@ -234,14 +234,22 @@ impl Runner {
     async fn run(self, mut queue: mpsc::Receiver<Job>) {
         let secret_variables = self.config.secret_variables();
         while let Some(Job { call, awaited }) = queue.recv().await {
+            // Record before the hook, so that a restarted agent completes or reverts what it has begun.
+            let state = &self.shared.server.files().state;
+            match call.event {
+                Event::PostPromote => state.update(|state| state.promoted_epoch = Some(UNFINISHED)),
+                Event::PostDemote | Event::Fenced => {
+                    state.update(|state| state.promoted_epoch = state.promoted_epoch.and(Some(UNFINISHED)));
+                }
+                _ => {}
+            }
+
             let result = self.run_one(&call, &secret_variables).await;
             if let Err(why) = &result {
                 self.report(&call, why);
             }
             record_result(&self.shared, awaited, result);
 
-            // Record after completion, so that a restarted agent reruns an interrupted hook.
-            let state = &self.shared.server.files().state;
             match call.event {
                 Event::PostPromote => state.update(|state| state.promoted_epoch = Some(call.epoch)),
                 Event::PostDemote => state.update(|state| state.promoted_epoch = None),
@@ -262,6 +270,11 @@ impl Runner {
         if call.event == Event::PreDemote && !state_file.recoverable_within(PERSIST_TIMEOUT).await {
             let why = Message::new("cannot persist the attempt in state_dir or run_dir");
             return Err(why.with_hint("make state_dir writable"));
+        }
+
+        // Clients are waiting for this one, so it runs even if that fails.
+        if call.event == Event::PostPromote {
+            state_file.recoverable_within(PERSIST_TIMEOUT).await;
         }
 
         let environment = call.environment(&self.config.cluster, &self.config.name).to_vec();

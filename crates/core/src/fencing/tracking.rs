@@ -165,7 +165,7 @@ impl Server {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct GuardReport {
     /// The expired lease after which the server was seen read-only or dead.
-    pub(crate) proven: Option<LeaseId>,
+    pub proven: Option<LeaseId>,
     /// The guard's last fence.
     pub fence_report: Option<FenceReport>,
     /// The mysqld that the guard killed during this boot. Cleared once a new one answers.

@@ -12,6 +12,7 @@ use crate::model::action::Demotion;
 use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Progress, Stance, Topology};
+use crate::model::server::Health;
 use crate::model::time::Moment;
 
 /// An event that triggers a hook.
@@ -132,6 +133,10 @@ impl Call {
     }
 }
 
+/// Stands for the epoch of a `post_promote` whose effects may be incomplete. No term has it, so the hook runs again if
+/// the server is the primary, and `post_demote` runs if it is not.
+pub const UNFINISHED: u64 = 0;
+
 /// Tracks which hooks have run.
 #[derive(Debug, Default)]
 pub struct HookTracker {
@@ -175,9 +180,9 @@ impl HookTracker {
     pub fn observe(&mut self, ctx: &Context<'_>, decision: &Decision) -> Option<Call> {
         self.record_primary(ctx);
 
-        let topology = &ctx.topology()?.record;
+        let topology = ctx.topology().map(|node| &node.record);
         let role_change = if ctx.may_write() {
-            self.due_post_promote(ctx, topology)
+            self.due_post_promote(ctx, topology?)
         } else {
             self.due_post_demote(ctx, topology)
         };
@@ -185,7 +190,7 @@ impl HookTracker {
             return role_change;
         }
 
-        self.due_failover_failed(ctx, topology, decision)
+        self.due_failover_failed(ctx, topology?, decision)
     }
 
     /// Remembers the primary of each new epoch, and its predecessor.
@@ -226,25 +231,27 @@ impl HookTracker {
         Some(self.call(ctx, Event::PostPromote, topology.reason))
     }
 
-    /// Returns `post_demote` once a former primary that may no longer write is read-only or has exited.
-    fn due_post_demote(&mut self, ctx: &Context<'_>, topology: &Topology) -> Option<Call> {
+    /// Returns `post_demote` once a former primary that may no longer write is read-only or down.
+    fn due_post_demote(&mut self, ctx: &Context<'_>, topology: Option<&Topology>) -> Option<Call> {
         let was_promoted = self.term.is_some();
         let is_read_only = !ctx.reading_is_stale() && ctx.facts().is_some_and(|facts| !facts.writable());
-        let has_stopped_writes = ctx.exited() || is_read_only;
+        // A restarted agent never sees its mysqld exit.
+        let server = &ctx.view.server;
+        let is_absent = server.is_down() && matches!(server.health, Health::Failed { .. } | Health::Unreachable { .. });
+        let has_stopped_writes = ctx.exited() || is_absent || is_read_only;
         if !was_promoted || !has_stopped_writes {
             return None;
         }
 
         // Wait for `topology` to show the demotion and its reason.
-        let is_still_published = topology.writer().is_some_and(|name| name == ctx.me());
-        if is_still_published && ctx.connected().is_some() {
+        let demoted = topology.filter(|topology| topology.writer().is_none_or(|name| name != ctx.me()));
+        if demoted.is_none() && ctx.connected().is_some() {
             return None;
         }
 
-        let reason = if is_still_published {
-            ctx.view.server.fence.completed().unwrap_or(Reason::LeaseLost)
-        } else {
-            topology.reason
+        let reason = match demoted {
+            Some(topology) => topology.reason,
+            None => ctx.view.server.fence.completed().unwrap_or(Reason::LeaseLost),
         };
         self.term = None;
         Some(self.call(ctx, Event::PostDemote, reason))

@@ -6,12 +6,12 @@ use fixtures::world::{
     NOW, T, World, address, asked, handed_over, names, primary, replica, request, seen, vacant, voted,
 };
 use mysql_ha_core::context::Context;
-use mysql_ha_core::hooks::events::{Call, Event, HookTracker};
+use mysql_ha_core::hooks::events::{Call, Event, HookTracker, UNFINISHED};
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{MemberState, PrePromoteRecord, Progress, Stance};
 use mysql_ha_core::model::results::{Answer, HookRun};
 use mysql_ha_core::model::rule::Rule;
-use mysql_ha_core::model::server::Process;
+use mysql_ha_core::model::server::{Health, Process};
 use mysql_ha_core::model::snapshot::{Node, Session};
 use mysql_ha_core::model::time::Moment;
 
@@ -328,7 +328,12 @@ fn post_demote_runs_when_mysqld_exits() {
     // An unprobed server may still be writable.
     world.view.server.process = Process::Unknown;
     world.view.server.facts = None;
+    world.view.server.health = Health::default();
     assert_eq!(hook_call(&mut HookTracker::new(Some(7)), &mut world), None);
+    // It has died before this agent started, which had not finished `post_promote` either.
+    world.view.server.health = Health::Unreachable { why: "refused".into() };
+    let ended = hook_call(&mut HookTracker::new(Some(UNFINISHED)), &mut world);
+    assert_eq!(ended.map(|call| call.event), Some(Event::PostDemote));
 }
 
 #[test]
