@@ -5,6 +5,7 @@
 
 mod account_repair;
 mod accounts;
+mod adopted;
 mod backlog;
 mod backups;
 mod balancers;

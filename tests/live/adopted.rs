@@ -1,0 +1,109 @@
+//! An adopted cluster behaves like one that `init` has set up, whatever its old tools still do to it.
+
+use std::time::{Duration, Instant};
+
+use support::past::Past;
+use support::test_bed::{LIMIT, TestBed, at_rest, lossless};
+use support::{ClusterOptions, Kind, MYSQL_PORT, run, wait_for};
+
+#[test]
+#[ignore = "needs servers"]
+fn commits_go_on_while_a_statement_stops_every_applier() {
+    run("adopted_ddl", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let db1 = bed.cluster.host("db1");
+
+        let columns: Vec<String> = (0..260).map(|number| format!("c{number} VARCHAR(50)")).collect();
+        let create = format!("CREATE TABLE app.wide (id INT PRIMARY KEY, {})", columns.join(", "));
+        db1.execute(&["SET SESSION innodb_strict_mode=0", &create]).await;
+
+        // Two repairs of each replica.
+        let started = Instant::now();
+        while started.elapsed() < Duration::from_secs(8) {
+            support::next_heartbeat(db1).await;
+        }
+        for name in ["db2", "db3"] {
+            let threads = "SELECT CONCAT(io.SERVICE_STATE, ' ', applier.SERVICE_STATE, ' ', CONNECTION_RETRY_COUNT) \
+                 FROM performance_schema.replication_connection_status io, \
+                 performance_schema.replication_applier_status applier, \
+                 performance_schema.replication_connection_configuration";
+            wait_for("only the applier is stopped", LIMIT, async || {
+                let state: String = bed.cluster.host(name).value(threads).await;
+                if state == "ON OFF 8640000" { Ok(()) } else { Err(state) }
+            })
+            .await;
+            bed.cluster
+                .host(name)
+                .execute(&["SET GLOBAL innodb_strict_mode=0", "START REPLICA"])
+                .await;
+        }
+
+        at_rest(&bed.cluster, "db1").await;
+        assert_eq!(bed.end().await.1.first_error(), None);
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_server_that_started_without_the_clone_plugin_can_be_cloned() {
+    run("adopted_clone", async |sandbox| {
+        let stock = ClusterOptions {
+            past: Some(Past::Stock),
+            ..lossless().standalone()
+        };
+        let bed = TestBed::start(&sandbox, stock).await;
+        let cluster = &bed.cluster;
+        let db3 = cluster.host("db3");
+
+        // The clone then brings a `mysql.plugin` that lacks it, as from a donor that loads it through an option.
+        for host in &cluster.hosts {
+            let row = "SELECT name FROM mysql.plugin WHERE name = 'clone'";
+            let is_installed = async || host.try_query::<String>(row).await?.pop().ok_or(String::new());
+            wait_for("the agent installs the plugin", LIMIT, is_installed).await;
+        }
+        let forget = ["SET sql_log_bin=0", "DELETE FROM mysql.plugin WHERE name = 'clone'"];
+        cluster.host("db1").execute(&forget).await;
+
+        let restart = async {
+            wait_for("mysqld exits after the clone", LIMIT * 2, async || {
+                (!db3.is_running(Kind::Mysqld)).then_some(()).ok_or(String::new())
+            })
+            .await;
+            db3.start_if_ended(Kind::Mysqld);
+        };
+        let rejoin = cluster.subcommand("db3", &["rejoin", "--clone", "--from", "db1", "--yes"]);
+        let (output, ()) = tokio::join!(rejoin, restart);
+        output.expect_code(0);
+        at_rest(cluster, "db1").await;
+        bed.end().await;
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_ring_is_reported_until_it_is_stopped() {
+    run("adopted_ring", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let cluster = &bed.cluster;
+        let db1 = cluster.host("db1");
+
+        let change = format!(
+            "CHANGE REPLICATION SOURCE TO SOURCE_HOST='{}', SOURCE_PORT={MYSQL_PORT}, SOURCE_USER='repl', \
+             SOURCE_PASSWORD='repl-secret', SOURCE_AUTO_POSITION=1, GET_SOURCE_PUBLIC_KEY=1",
+            cluster.host("db2").address
+        );
+        wait_for("status reports the ring", LIMIT, async || {
+            // The agent removes a channel that it finds stopped.
+            let _ = db1.try_query::<u8>(&format!("{change}; START REPLICA")).await;
+            let status = cluster.subcommand("db3", &["status"]).await;
+            let is_reported = status.stdout.contains("replicates from db2, which forms a ring");
+            is_reported.then_some(()).ok_or(status.stdout)
+        })
+        .await;
+
+        db1.execute(&["STOP REPLICA"]).await;
+        at_rest(cluster, "db1").await;
+        assert_eq!(bed.end().await.1.first_error(), None);
+    });
+}
