@@ -242,6 +242,45 @@ fn a_primary_that_is_stopped_hands_over_first() {
     });
 }
 
+/// Follows `docs/guides/maintenance.md#stop-and-start-the-whole-cluster`.
+#[test]
+#[ignore = "needs servers"]
+fn a_whole_cluster_stops_without_a_kill_and_starts_again() {
+    run("whole_cluster", async |sandbox| {
+        let cluster = Cluster::start(&sandbox, lossless().standalone()).await;
+        cluster.start_agents();
+        at_rest(&cluster, "db1").await;
+        cluster
+            .host("db1")
+            .execute(&["CREATE TABLE app.last (id INT PRIMARY KEY)"])
+            .await;
+
+        for name in ["db3", "db2", "db1"] {
+            let output = cluster.subcommand(name, &["prestop"]).await.expect_code(0);
+            let host = cluster.host(name);
+            assert!(host.is_running(Kind::Mysqld), "{name} was killed: {output:?}");
+            assert!(host.stop(Kind::Mysqld).await.success(), "{name} was killed");
+        }
+
+        for name in ["db2", "db1", "db3"] {
+            cluster.subcommand(name, &["prestart"]).await.expect_code(0);
+            cluster.host(name).start(Kind::Mysqld);
+        }
+        let primary = wait_for("the cluster is healthy", LIMIT * 2, async || {
+            let status = cluster.subcommand("db1", &["status", "--json"]).await.json();
+            match status["primary"].as_str() {
+                Some(name) if status["healthy"] == true && status["failover"]["ready"] == true => Ok(name.to_owned()),
+                _ => Err(status.to_string()),
+            }
+        })
+        .await;
+        cluster
+            .host(&primary)
+            .execute(&["INSERT INTO app.last VALUES (1)"])
+            .await;
+    });
+}
+
 /// A shutdown that meets `START REPLICA` can deadlock mysqld. See `docs/internals/hazards.md#8-clean-shutdown`.
 #[test]
 #[ignore = "needs servers"]
