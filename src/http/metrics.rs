@@ -27,13 +27,12 @@ pub const CONTAINED: &str = "contained";
 const BUCKETS: [f64; 12] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0];
 
 /// The causes for which `failovers_total` starts at 0.
-const FAILOVER_CAUSES: [Reason; 11] = [
+const FAILOVER_CAUSES: [Reason; 10] = [
     Reason::MysqlDown,
     Reason::MysqlSilent,
     Reason::AgentLost,
     Reason::FastTakeover,
     Reason::LeaseLost,
-    Reason::UnstableLease,
     Reason::CannotEnableWrites,
     Reason::ManualPromotion,
     Reason::Forced,

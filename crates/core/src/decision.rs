@@ -216,8 +216,6 @@ pub struct Decision {
     pub pause: Option<PauseTerm>,
     /// See [`Wanted::watermark_limit`].
     pub watermark_limit: Option<GtidSet>,
-    /// See [`Wanted::required_topology`].
-    pub required_topology: Option<i32>,
     /// The newest writable epoch, if it was seen before the latest reading of the local server.
     pub last_seen_epoch: Option<u64>,
     /// The last epoch in which the local server was read while it was the primary.
@@ -256,7 +254,6 @@ impl Decision {
             pause: self.pause.as_ref(),
             failsafe_window: self.failsafe_window,
             topology: None,
-            required_topology: self.required_topology,
             watermark_limit: self.watermark_limit.as_ref(),
         }
     }

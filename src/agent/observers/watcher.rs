@@ -509,7 +509,6 @@ mod tests {
             non_sync: false,
             pause: None,
             watermark_limit: None,
-            required_topology: None,
             last_seen_epoch: None,
             last_primary_epoch: None,
             lacks_rows: false,

@@ -4,12 +4,11 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use mysql_ha_core::model::records::IneligibleKind;
-use serde_json::{Value, json};
+use serde_json::Value;
 use support::test_bed::{LIMIT, lossless};
 use support::{
     Cluster, ClusterOptions, CommandOutput, Follow, Host, Kind, Outcome, Sandbox, Writer, WriterOptions, Written, ask,
-    assert_nothing_lost, is_stalled, light_mysqld, repository, wait_for, wait_until_settled,
+    assert_nothing_lost, is_stalled, light_mysqld, repository, wait_for,
 };
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::UnixListener;
@@ -32,8 +31,6 @@ const STUCK_LOGIN: Duration = Duration::from_secs(5);
 const FAILOVER: Duration = Duration::from_secs(20);
 /// The primary must not disable writes for a target that failed longer ago than this.
 const NOTICE: Duration = Duration::from_millis(500);
-/// How long an agent remembers late renewals (`docs/internals/protocol.md#unstable-lease`).
-const RENEWAL_MEMORY: Duration = Duration::from_secs(60);
 
 /// A cluster that runs one trial after another.
 pub(crate) struct Bench {
@@ -104,7 +101,6 @@ impl Bench {
             .position(|host| primary == host.name)
             .expect("the primary is a host");
         let hosts = [0, 1, 2].map(|offset| &*cluster.hosts[(first + offset) % 3]);
-        wait_for_stable_lease(hosts[1]).await;
         let mut trial = Trial {
             hosts,
             fault: None,
@@ -412,25 +408,6 @@ async fn read_status(host: &Host) -> Result<Value, String> {
         .await
         .map_err(|error| format!("{}: {error}", host.name))?;
     serde_json::from_str(&response.body).map_err(|error| error.to_string())
-}
-
-/// Earlier trials may have frozen `target` twice as the primary. It then has an unstable lease, and a switchover to it
-/// is rightly refused. Only that is awaited, so that a refusal for another reason remains a finding.
-async fn wait_for_stable_lease(target: &Host) {
-    wait_until_settled("the target's lease is stable", RENEWAL_MEMORY + BRIEF, async || {
-        let status = read_status(target).await?;
-        let agent = items(&status, "members")
-            .map(|member| &member["agent"])
-            .find(|agent| agent["name"] == target.name)
-            .ok_or("its agent has not reported")?;
-
-        let unstable_lease = json!(IneligibleKind::UnstableLease);
-        match items(&agent["server"], "unfit").find(|problem| problem["fault"] == unstable_lease) {
-            Some(problem) => Err(problem.to_string()),
-            None => Ok(()),
-        }
-    })
-    .await;
 }
 
 fn is_at_rest(status: &Value) -> bool {

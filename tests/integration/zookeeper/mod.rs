@@ -80,7 +80,6 @@ const WRITES_ENABLED: Wanted<'static> = Wanted {
     pause: None,
     failsafe_window: None,
     topology: None,
-    required_topology: None,
     watermark_limit: None,
 };
 

@@ -21,7 +21,7 @@ use super::roles::adoption::{self, Unadopted};
 use super::roles::election::state::{self, Election};
 use super::roles::election::{self, vacancy};
 use super::roles::primary::promotion::{self, Promotion};
-use super::roles::primary::{self, Primary, step_down};
+use super::roles::primary::{self, Primary};
 use super::roles::rebuilding::Rebuilding;
 use super::roles::replica::state::Replica;
 use super::roles::replica::{self, probe, source};
@@ -177,12 +177,6 @@ impl Controller {
     /// Updates the state that follows from the observations alone, whichever rule applies.
     fn observe(&mut self, ctx: &Context<'_>) {
         self.local.observe(ctx);
-
-        if let Some(term) = ctx.term()
-            && !step_down::yields_to_election(ctx, &self.local, term)
-        {
-            self.local.eligibility.renewals.accept_topology(term.topology.version);
-        }
 
         if let State::Replica(replica) = &mut self.state
             && ctx.view.server.rejoin.is_none()
@@ -363,7 +357,6 @@ impl Controller {
             non_sync: non_sync::is_local(ctx),
             pause: self.local.pause.clone(),
             watermark_limit: history::watermark_limit(ctx),
-            required_topology: self.local.eligibility.renewals.required_topology(ctx),
             last_seen_epoch: policy::last_seen_epoch(ctx, &self.local.epochs),
             last_primary_epoch: self.local.epochs.last_primary_epoch,
             failsafe_window: ctx.connected().map(|_| failsafe::window(ctx)),

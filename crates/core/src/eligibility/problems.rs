@@ -25,7 +25,6 @@ use super::{filters, non_sync, rehearsals};
 use crate::context::Context;
 use crate::findings;
 use crate::flushing;
-use crate::health::renewals::Renewals;
 use crate::model::facts::{Channel, ServerFacts};
 use crate::model::message::Message;
 use crate::model::records::{AgentRecord, DurabilityMode, Ineligibility, IneligibleKind};
@@ -43,12 +42,6 @@ const MAX_READING_AGE: Duration = Duration::from_secs(8);
 pub(crate) fn applier_until() -> Message {
     Message::new("the applier has an UNTIL condition, so the agent leaves replication as it is")
         .with_hint("when you are done, run STOP REPLICA SQL_THREAD; START REPLICA SQL_THREAD")
-}
-
-/// Describes [`IneligibleKind::UnstableLease`].
-fn unstable_lease() -> Message {
-    Message::new("the agent has kept losing its lease in the last minute, while others reached ZooKeeper")
-        .with_hint("check this host's network for packet loss or delay")
 }
 
 /// Describes [`IneligibleKind::Dump`].
@@ -89,7 +82,6 @@ pub(crate) fn describe_detached(ctx: &Context<'_>) -> Message {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Eligibility {
     pub(crate) progress: ReplicationProgress,
-    pub(crate) renewals: Renewals,
     /// When and why a promotion last failed to enable writes.
     pub(crate) write_enable_failure: Option<(Moment, Message)>,
     pub(crate) skips: Skips,
@@ -99,7 +91,6 @@ impl Eligibility {
     /// Processes the latest reading and snapshot.
     pub(crate) fn observe(&mut self, ctx: &Context<'_>) {
         self.progress.observe(ctx);
-        self.renewals.observe(ctx);
         self.skips.observe(ctx);
     }
 }
@@ -152,7 +143,6 @@ pub(crate) fn local_problems(ctx: &Context<'_>, state: &Eligibility) -> Vec<Inel
         (Kind::ApplierUntil, has_until_condition.then(applier_until)),
         (Kind::SemiSync, semi_sync_unavailable(ctx, facts)),
         (Kind::CannotEnableWrites, write_enable_failed(ctx, state)),
-        (Kind::UnstableLease, state.renewals.is_unstable().then(unstable_lease)),
         (Kind::NoProgress, no_progress(ctx, &state.progress)),
         (Kind::NoProgress, stopped_for_backup(ctx)),
         (Kind::DiskNearlyFull, server.disk_space.as_ref().and_then(nearly_full)),

@@ -170,7 +170,7 @@ pub(crate) fn deprioritized(ctx: &Context<'_>, state: &Eligibility) -> Option<Me
     let me = ctx.me();
 
     // The last writer may resume its role, since that changes nothing, unless it has just failed in that role.
-    let has_failed = problems::write_enable_failed(ctx, state).is_some() || state.renewals.is_unstable();
+    let has_failed = problems::write_enable_failed(ctx, state).is_some();
     if ctx.last_writer() == Some(me) && !has_failed {
         return None;
     }

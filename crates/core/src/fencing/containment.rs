@@ -32,7 +32,7 @@ pub(crate) fn if_blocked(ctx: &Context<'_>, may_still_commit: bool, reason: Reas
     // These fences make way for another server, and the release needs this one to be read-only or dead.
     let gives_up_role = matches!(
         reason,
-        Reason::MysqlSilent | Reason::UnstableLease | Reason::ManualFence | Reason::ManualReadOnly
+        Reason::MysqlSilent | Reason::ManualFence | Reason::ManualReadOnly
     );
     if gives_up_role {
         IfBlocked::Kill

@@ -3,5 +3,4 @@
 pub mod ack_monitor;
 pub mod detector;
 pub(crate) mod freshness;
-pub(crate) mod renewals;
 pub mod write_progress;

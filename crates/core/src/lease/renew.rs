@@ -35,8 +35,6 @@ pub struct Wanted<'a> {
     pub failsafe_window: Option<Duration>,
     /// The epoch and version of `topology`, as last read. Needed to replace a damaged `lease`.
     pub topology: Option<(u64, i32)>,
-    /// Renews only if `topology` still has this version (`docs/internals/protocol.md#unstable-lease`).
-    pub required_topology: Option<i32>,
     /// Drops all other GTIDs from the watermark, which otherwise only grows.
     pub watermark_limit: Option<&'a GtidSet>,
 }
@@ -83,8 +81,6 @@ pub struct Renew {
     failsafe_window: Option<Duration>,
     /// See [`Wanted::topology`].
     topology: Option<(u64, i32)>,
-    /// See [`Wanted::required_topology`].
-    required_topology: Option<i32>,
     /// Set if this renewal replaces a damaged `lease`.
     replacing: Option<Replacement>,
     watermark: GtidSet,
@@ -133,7 +129,6 @@ impl Renew {
             pause: wanted.pause.cloned(),
             failsafe_window: wanted.failsafe_window,
             topology: wanted.topology,
-            required_topology: wanted.required_topology,
             replacing: None,
             watermark,
             watermark_limit: wanted.watermark_limit.cloned(),
@@ -175,9 +170,6 @@ impl Renew {
         ];
         if let Some(replacement) = self.replacing {
             ops.push(Op::Check(Path::Topology, replacement.topology_version));
-        }
-        if let Some(version) = self.required_topology {
-            ops.push(Op::Check(Path::Topology, version));
         }
         if let Some(agent_update) = &self.agent_update {
             ops.push(agent_update.clone());

@@ -238,29 +238,6 @@ fn failsafe_window_shrinks_only_after_writes_are_enabled() {
 }
 
 #[test]
-fn renewal_that_requires_another_topology_keeps_the_lease() {
-    let (mut keeper, _) = holder();
-    let wanted = Wanted {
-        required_topology: Some(9),
-        ..Wanted::default()
-    };
-    let step = Renew::start(&mut keeper, CONNECTION, wanted, GtidSet::new(), None, at(1_000));
-    let Step::Write(renewal, ops) = step else {
-        panic!("expected a write")
-    };
-    assert!(ops.contains(&Op::Check(Path::Topology, 9)), "{ops:?}");
-
-    let rejected = Outcome::Rejected {
-        op: 2,
-        path: Path::Topology,
-        why: Refusal::BadVersion,
-    };
-    let result = expect_done(renewal.on_write(&mut keeper, rejected, at(1_010)));
-    assert!(matches!(result, Renewal::NotDone { .. }), "{result:?}");
-    assert!(keeper.confirmed().is_some());
-}
-
-#[test]
 fn unreadable_lease_is_replaced_only_in_the_same_epoch() {
     let garbage = LeaseNode {
         record: Err("not JSON".into()),

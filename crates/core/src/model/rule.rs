@@ -77,8 +77,6 @@ rules! {
     PrimaryExited,
     /// Primary, mysqld unresponsive: fence, then release.
     PrimaryUnresponsive,
-    /// Primary that keeps losing its lease: fence, then release.
-    PrimaryUnstable,
     /// Primary, manually fenced: fence, then release.
     PrimaryManuallyFenced,
     /// Primary, a restore is about to replace the data: disable writes, then release.

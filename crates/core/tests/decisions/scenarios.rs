@@ -106,7 +106,6 @@ fn build() -> Vec<Scenario> {
     }
     before_roles(&mut case);
     adoption(&mut case);
-    super::gray::scenarios(&mut case);
     super::containment::scenarios(&mut case);
     super::standby::scenarios(&mut case);
     holder(&mut case);

@@ -1,12 +1,10 @@
 //! Gives up the lease when the server has failed, or an operator wants its writes stopped.
 
-use std::time::Duration;
-
 use crate::admin::restore;
 use crate::context::{Context, Term};
 use crate::decision::{Outcome, Ruling, try_rule};
 use crate::durability::history;
-use crate::eligibility::{policy, rehearsals};
+use crate::eligibility::policy;
 use crate::local_state::LocalState;
 use crate::model::action::{Action, MysqlAction, MysqlKind, Op, Purpose};
 use crate::model::message::Message;
@@ -30,84 +28,7 @@ pub(super) fn step(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) ->
     try_rule!(Rule::PrimaryManuallyFenced, manually_fenced(ctx, local, term));
     try_rule!(Rule::StopWritesForRestore, for_restore(ctx, local, term));
     try_rule!(Rule::PrimaryLostData, lost_data(ctx, local, term));
-    try_rule!(Rule::PrimaryUnstable, unstable_lease(ctx, local, term));
     None
-}
-
-/// Gives up the role of a primary that keeps losing its lease, instead of enabling writes once more
-/// (`docs/internals/protocol.md#unstable-lease`).
-fn unstable_lease(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> Option<Outcome> {
-    if !should_be_replaced(ctx, local, term) {
-        return None;
-    }
-
-    // A writable primary is left alone, even if its commits are slow. Late renewals are only a suspicion.
-    let writes_have_stopped = ctx.view.server.fence.is_active() || ctx.facts()?.offline_mode;
-    if !writes_have_stopped && !is_declared_lost(term) {
-        return None;
-    }
-
-    let why = "this primary keeps losing its lease";
-    if !is_fenced(ctx) {
-        return Some(fence(
-            Reason::UnstableLease,
-            format!("{why}; fencing it for a failover"),
-        ));
-    }
-    release(ctx, term, Reason::UnstableLease, format!("{why}; giving up the role"))
-}
-
-/// Returns whether an election has begun that this primary must not end by renewing its lease.
-pub(crate) fn yields_to_election(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> bool {
-    is_declared_lost(term) && should_be_replaced(ctx, local, term)
-}
-
-/// Returns whether another agent has published the loss of this primary, which begins an election.
-fn is_declared_lost(term: Term<'_>) -> bool {
-    let topology = &term.topology.record;
-    topology.primary.is_none() && topology.reason == Reason::AgentLost
-}
-
-/// Returns whether the lease is unstable, and another server can take over.
-fn should_be_replaced(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> bool {
-    if !local.eligibility.renewals.is_unstable() || local.switchover.is_disabling_writes() || ctx.standby().is_some() {
-        return false;
-    }
-    has_successor(ctx, local, &term.topology.record)
-}
-
-/// Returns whether another server would be promoted at once, and would have enough replicas without this one.
-fn has_successor(ctx: &Context<'_>, local: &LocalState, topology: &Topology) -> bool {
-    const ACCEPTABLE_BACKLOG: Duration = Duration::from_secs(5);
-
-    // Over a bad link, asynchronous replicas lack acknowledged writes.
-    if !topology.is_lossless() {
-        return false;
-    }
-
-    let durability = &topology.durability;
-    let replicas = rehearsals::possible_replicas(&ctx.view.snapshot, ctx.me());
-    let working = replicas
-        .iter()
-        .filter(|agent| durability.sync.contains(&agent.name))
-        .count();
-    let all_are_working = working == durability.sync.len();
-    let left_after_promotion = working.saturating_sub(1);
-    if !all_are_working || !durability.is_enough(left_after_promotion) {
-        return false;
-    }
-
-    // Only a refusal counts. The channels to this server fail anyway while it is contained.
-    let mut obstacles = replicas
-        .iter()
-        .filter_map(|agent| rehearsals::obstacle(&ctx.view.snapshot, &agent.name));
-    if obstacles.any(|obstacle| obstacle.refused) {
-        return false;
-    }
-
-    let cooldown = policy::cooldown_left(ctx, &local.epochs);
-    policy::failover_blocker(ctx).is_none()
-        && readiness::failover_obstacle(ctx, ctx.now - ACCEPTABLE_BACKLOG, cooldown).is_none()
 }
 
 /// Gives up the role if mysqld is back without transactions that it had. It would assign their GTIDs again.

@@ -36,8 +36,6 @@ pub enum IneligibleKind {
     /// A recent promotion failed to enable writes.
     #[serde(rename = "cannot_open")]
     CannotEnableWrites,
-    /// The agent has kept losing its lease.
-    UnstableLease,
     /// `mysql.advertise` points to another server.
     Address,
     /// Another server has the same address.
@@ -73,7 +71,6 @@ impl Ineligibility {
                 | IneligibleKind::LoginRefused
                 | IneligibleKind::Dump
                 | IneligibleKind::CannotEnableWrites
-                | IneligibleKind::UnstableLease
                 | IneligibleKind::SharedAddress
         )
     }
