@@ -26,7 +26,7 @@ use crate::os::runtime::exit::{Exit, SubcommandError, usage};
 use crate::os::runtime::memory;
 use crate::os::systemd::notify::{self, Notifier};
 use crate::store::{self, ExitRecord};
-use mysql_ha_core::fencing::containment::{IfBlocked, PROOF_INTERVAL};
+use mysql_ha_core::fencing::containment::IfBlocked;
 use mysql_ha_core::fencing::escalation::IfUndone;
 use mysql_ha_core::fencing::guard::{Action, Answer, FenceResult, GuardInputs, GuardState, Marker, Verdict, step};
 use mysql_ha_core::fencing::tracking::{GuardReport, LeaseId};
@@ -36,6 +36,7 @@ use mysql_ha_core::model::platform::{Platform, Remedy};
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::rule::GuardRule;
 use mysql_ha_core::model::time::{Moment, in_ms};
+use mysql_ha_core::model::timers::fencing::PROOF_INTERVAL;
 
 /// The probe timeout, including any login.
 const PROBE_TIMEOUT: Duration = KEEPALIVE;

@@ -18,12 +18,13 @@ use crate::http::metrics::{CONTAINED, NO_STEP};
 use crate::mysql::fencing::fence::{Fence, Fenced, KEEPALIVE, Report, keepalive_timeout};
 use crate::os::files::background_io::IO_TIMEOUT;
 use crate::store::ExitRecord;
-use mysql_ha_core::fencing::containment::{IfBlocked, PROOF_INTERVAL};
+use mysql_ha_core::fencing::containment::IfBlocked;
 use mysql_ha_core::fencing::escalation::{FenceStep, IfUndone, time_for};
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::Mode;
 use mysql_ha_core::model::time::{Moment, in_ms};
+use mysql_ha_core::model::timers::fencing::PROOF_INTERVAL;
 use mysql_ha_core::model::unit::{Termination, Terminator};
 
 /// Maximum sleep between deadline checks. Renewals only postpone the deadline, so they need not wake this task. A new

@@ -23,8 +23,8 @@ use mysql_ha_core::model::records::Role;
 use mysql_ha_core::model::server::{Health, Lingering, Process, Server};
 use mysql_ha_core::model::service::Window;
 use mysql_ha_core::model::time::Moment;
+use mysql_ha_core::model::timers::switchover::TARGET_PROBE_INTERVAL;
 use mysql_ha_core::report::status::is_silenced;
-use mysql_ha_core::switchover::TARGET_PROBE_INTERVAL;
 
 /// The shortest heartbeat interval that `degrade.check_period` can cause.
 const MIN_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);

@@ -16,7 +16,7 @@ pub enum Fenced {
     /// Read-only is blocked, but the server can acknowledge no write. The caller must repeat the fence every
     /// [`PROOF_INTERVAL`], until that has another result or the lease is valid again.
     ///
-    /// [`PROOF_INTERVAL`]: mysql_ha_core::fencing::containment::PROOF_INTERVAL
+    /// [`PROOF_INTERVAL`]: mysql_ha_core::model::timers::fencing::PROOF_INTERVAL
     Contained,
     /// The process has exited, is dumping core, has closed all sockets during a shutdown, or was sent SIGKILL. A killed
     /// process runs no more code, even if disk I/O delays its exit.

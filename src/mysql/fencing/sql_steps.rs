@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
 
-use mysql_ha_core::fencing::containment::{IfBlocked, PROOF_INTERVAL};
+use mysql_ha_core::fencing::containment::IfBlocked;
 use mysql_ha_core::fencing::escalation::FenceStep;
 use mysql_ha_core::fencing::kill::{self, Blocker};
+use mysql_ha_core::model::timers::fencing::PROOF_INTERVAL;
 
 use super::attempt::{Attempt, time_until};
 use super::containment::{self, Inspection, READ_ONLY};

@@ -16,7 +16,8 @@ use crate::mysql::connection::{LazyConnection, Row, STATEMENT_TIMEOUT, literal};
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{ROUTER_PREFIX, SESSION_ATTRIBUTE};
 use mysql_ha_core::model::time::Moment;
-use mysql_ha_core::switchover::drain::{Drain, NOTICE, Transaction};
+use mysql_ha_core::model::timers::switchover::NOTICE;
+use mysql_ha_core::switchover::drain::{Drain, Transaction};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 

@@ -6,9 +6,10 @@ use std::time::Duration;
 use mysql_ha_agent::mysql::connection::Connection;
 use mysql_ha_agent::mysql::fencing::fence::{Fence, Fenced};
 use mysql_ha_agent::os::clock;
-use mysql_ha_core::fencing::containment::{IfBlocked, PROOF_INTERVAL};
+use mysql_ha_core::fencing::containment::IfBlocked;
 use mysql_ha_core::fencing::kill::KillReason;
 use mysql_ha_core::model::action::MysqlAction;
+use mysql_ha_core::model::timers::fencing::PROOF_INTERVAL;
 use support::mysqld::{LONG, Server};
 
 use super::fence::{fence_of, hanging, server, session};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use mysql_ha_agent::mysql::actions::control::{ActionResult, Control};
 use mysql_ha_core::model::action::MysqlAction;
 use mysql_ha_core::model::time::Moment;
-use mysql_ha_core::switchover::drain::NOTICE;
+use mysql_ha_core::model::timers::switchover::NOTICE;
 use support::mysqld::{LONG, Server};
 
 use super::control::control;

@@ -13,12 +13,7 @@ use std::time::Duration;
 use crate::model::gtid::GtidSet;
 use crate::model::node_config::Policy;
 use crate::model::time::Moment;
-
-/// Acknowledgements that stop within this time of a restore are flapping.
-const FLAP_WINDOW: Duration = Duration::from_secs(60);
-
-/// The successes that end flapping if `degrade.allow_times` is 0.
-const DEFAULT_SUCCESSES: u32 = 10;
+use crate::model::timers::semi_sync::{DEFAULT_SUCCESSES, FLAP_WINDOW};
 
 /// Consecutive failures and successes. They outlast a lost lease, but neither the agent nor mysqld.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

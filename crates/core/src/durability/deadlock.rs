@@ -4,8 +4,6 @@
 //! No cause has to be known. If enough replicas are back and still none attaches, the primary disconnects its clients
 //! and lets their commits finish unanswered.
 
-use std::time::Duration;
-
 use super::members::{acknowledging_members, as_lossless_primary};
 use super::state::{Deadlock, SyncState};
 use super::unmanaged::Tracker;
@@ -17,18 +15,8 @@ use crate::model::action::{MysqlAction, MysqlKind, Purpose, Tries};
 use crate::model::facts::is_denial;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Bypass, Role, Topology};
+use crate::model::timers::deadlock::{ATTACH_TIMEOUT, ATTACH_TIMEOUT_WITHOUT_LOGINS, CONNECT_TIMEOUT, MAX_READING_AGE};
 use crate::retry;
-
-/// How long the replicas get to attach. That usually takes less than three seconds.
-const ATTACH_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// Replaces [`ATTACH_TIMEOUT`] if the agent's own last login got no answer either.
-const ATTACH_TIMEOUT_WITHOUT_LOGINS: Duration = Duration::from_secs(1);
-
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// A probe of a server whose commits wait takes a few heartbeat timeouts.
-const MAX_READING_AGE: Duration = Duration::from_secs(10);
 
 /// Records that commits will not wait, and then releases them. `None` unless they are deadlocked.
 pub(crate) fn resolve(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &Tracker) -> Option<Outcome> {

@@ -1,8 +1,6 @@
 //! Source-side semi-sync: enforces it, degrades when acknowledgements stop, and restores it
 //! (`docs/internals/protocol.md#degrading`). [`super::sync_set`] lists the hazards.
 
-use std::time::Duration;
-
 use super::counters::{AckState, Counters};
 use super::members::{
     acknowledged_since, acknowledging_members, as_lossless_primary, degrades_for, is_acknowledging, record_durability,
@@ -23,11 +21,9 @@ use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Durability, Role, ServerRecord, Topology};
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
+use crate::model::timers::semi_sync::ATTACH_TIMEOUT;
 use crate::model::timing;
 use crate::retry;
-
-/// How long after a promotion a replica that reports a problem may still attach. It retries every second.
-const ATTACH_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Counts successful and missing acknowledgements.
 pub(crate) fn count_acks(ctx: &Context<'_>, state: &mut SyncState, counters: &mut Counters) {

@@ -5,15 +5,10 @@
 //! is disconnected. Such a server is not read-only: it cannot vote or release its lease, because those commits may
 //! still complete. It can only resume as the primary in the same epoch. [`super::kill`] decides what happens otherwise.
 
-use std::time::Duration;
-
 use crate::context::Context;
 use crate::model::reason::Reason;
 use crate::model::server::Server;
 use crate::model::snapshot::ClusterSnapshot;
-
-/// The pause between two proofs that a server is still contained.
-pub const PROOF_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a fence does if the server does not become read-only.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -20,6 +20,7 @@
 use std::time::Duration;
 
 use crate::model::time::Moment;
+use crate::model::timers::fencing::{MAX_AFTER_EXPIRY, MIN_BEFORE_EXPIRY};
 
 /// The action of a fencing step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -94,13 +95,6 @@ pub fn escalation(budget: Duration, process_known: bool, command: bool) -> Vec<S
     }
     steps
 }
-
-/// The longest escalation after the lease has expired. A suspended host must be fenced within a second of resuming
-/// (`docs/internals/protocol.md#guarantees`).
-const MAX_AFTER_EXPIRY: Duration = Duration::from_millis(900);
-
-/// The shortest escalation before the lease expires, so that the steps of a late fence can still succeed.
-const MIN_BEFORE_EXPIRY: Duration = Duration::from_millis(300);
 
 /// Returns the time allowed for a fence that starts `now`: the rest of the lease, capped at `budget`. After `until`,
 /// another server may already be writable, so a shorter cap applies.

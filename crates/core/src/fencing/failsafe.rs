@@ -67,11 +67,9 @@ use crate::model::action::{Action, MysqlKind};
 use crate::model::facts::IoThread;
 use crate::model::gtid::GtidSet;
 use crate::model::time::{Moment, milliseconds};
+use crate::model::timers::failsafe::FALSE_ALARM_WINDOW;
 use crate::model::timing::failsafe_window;
 use crate::quorum::{self, Lock};
-
-/// A failed reachability check was a false alarm if a transaction arrives within this time after it.
-const FALSE_ALARM_WINDOW: Duration = Duration::from_secs(1);
 
 /// What is known about the local IO thread, beyond its latest reading.
 #[derive(Debug, Clone, Default, PartialEq)]

@@ -13,10 +13,7 @@ use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::rule::GuardRule;
 use crate::model::time::Moment;
-
-/// How long administrators may write to a server without a lease. A replica's agent needs a fraction of this to load
-/// plugins (`core::durability::plugins`), and a fence would turn that replica's readers away.
-const ADMIN_GRACE: Duration = Duration::from_secs(2);
+use crate::model::timers::fencing::ADMIN_GRACE;
 
 /// The last content of the lease file. A file from another boot is ignored, because its monotonic times are invalid.
 #[derive(Debug, Clone, PartialEq, Eq)]

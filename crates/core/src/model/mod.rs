@@ -19,6 +19,7 @@ pub mod results;
 pub mod rule;
 pub mod server;
 pub mod service;
+pub mod timers;
 pub mod timing;
 pub mod unit;
 pub mod view;

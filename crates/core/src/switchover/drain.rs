@@ -4,15 +4,9 @@
 //! that client from one that ignores the announcement. Transactions that begin within [`NOTICE`] are therefore awaited
 //! too, and later ones never are.
 
+use crate::model::timers::switchover::{NOTICE, QUIET};
 use std::collections::BTreeSet;
 use std::time::Duration;
-
-/// The longest time that the announcement is given to reach clients. It passes only if they keep the server busy.
-pub const NOTICE: Duration = Duration::from_millis(50);
-
-/// Clients count as stopped once none has begun or ended a transaction for this long. A statement that was sent before
-/// the announcement arrived has then reached the server.
-const QUIET: Duration = Duration::from_millis(3);
 
 /// The latest transaction of a client session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

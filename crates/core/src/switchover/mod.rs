@@ -21,7 +21,7 @@ mod validation;
 use std::time::Duration;
 
 pub(super) use self::state::Switchover;
-pub use self::validation::{Obstacle, TARGET_PROBE_INTERVAL, obstacle};
+pub use self::validation::{Obstacle, obstacle};
 pub(super) use self::validation::{target_probed_at, target_silence};
 
 use self::handover::WritesDisabled;
@@ -38,22 +38,9 @@ use crate::model::records::{DrainRecord, Progress, Role};
 use crate::model::results::Failure;
 use crate::model::rule::Rule;
 use crate::model::time::{Moment, milliseconds};
-
-/// How long one action waits for open transactions. Other actions get the executor in between.
-const DRAIN_SLICE: Duration = Duration::from_millis(100);
-
-/// How long replicas get to attach to the target while writes continue. Nothing depends on their success. A login takes
-/// about 24 round trips, of which the handover hides 8 (`docs/internals/benchmarks.md#round-trips`).
-const ATTACH_TIME: Duration = Duration::from_millis(500);
-
-/// Replicas attach to the target early only if the request has more than this time left.
-const MIN_TIME_LEFT_TO_ATTACH: Duration = ATTACH_TIME.saturating_mul(4);
-
-/// How long one attempt to disable writes may block them.
-pub(crate) const DISABLE_WRITES_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Time limit from starting to disable writes until the target's claim. The target has already caught up.
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
+use crate::model::timers::switchover::{
+    ATTACH_TIME, DISABLE_WRITES_TIMEOUT, DRAIN_SLICE, HANDOVER_TIMEOUT, MIN_TIME_LEFT_TO_ATTACH,
+};
 
 const TIMED_OUT: &str = "the deadline passed before the role could be released";
 

@@ -17,12 +17,9 @@ use crate::model::records::{AgentRecord, Freshness, Progress, Role, Topology};
 use crate::model::server::Health;
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
+use crate::model::timers::switchover::TARGET_PROBE_INTERVAL;
 use crate::records::topology;
 use crate::standby;
-
-/// How often the target of a pending switchover probes its server and publishes the result. The failure detector and
-/// the ZooKeeper session need seconds, in which the primary would hand its role to a dead target.
-pub const TARGET_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why the switchover cannot proceed.
 enum Objection {

@@ -18,9 +18,9 @@ use mysql_ha_core::model::results::HookRun;
 use mysql_ha_core::model::server::{Heartbeat, Process, Server};
 use mysql_ha_core::model::snapshot::{ClusterSnapshot, Session};
 use mysql_ha_core::model::time::{Moment, Wall};
+use mysql_ha_core::model::timers::switchover::TARGET_PROBE_INTERVAL;
 use mysql_ha_core::model::view::{LocalLease, View};
 use mysql_ha_core::report::agent_record::agent_record;
-use mysql_ha_core::switchover::TARGET_PROBE_INTERVAL;
 
 use super::client::Call;
 use super::disk::StateFiles;

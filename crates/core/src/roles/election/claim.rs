@@ -1,10 +1,8 @@
 //! The ZooKeeper transaction that claims `master` and begins a new epoch. It takes the evidence of an election, of a
 //! switchover's handover or of a standby's takeover. The last two need no votes.
 
-use std::time::Duration;
-
 use super::phase::{Mandate, Won};
-use super::state::{Claim, Election, WAIT_SLICE, wait};
+use super::state::{Claim, Election, wait};
 use super::takeover;
 use crate::context::Context;
 use crate::decision::{Checked, Outcome};
@@ -21,13 +19,11 @@ use crate::model::reason::Reason;
 use crate::model::records::{Handover, Progress, SwitchoverRequest, Topology};
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
+use crate::model::timers::election::{FETCH_OVER_AFTER, WAIT_SLICE};
 use crate::quorum::Lock;
 use crate::records::ownership::{claim_lease, own_master, write_lease};
 use crate::records::topology;
 use crate::standby::activation::{self, Takeover};
-
-/// A fetch is taken to be over this long after it was requested, even if no result shows that.
-const FETCH_OVER_AFTER: Duration = WAIT_SLICE.saturating_mul(6);
 
 /// The evidence for a claim.
 enum Grounds<'a> {

@@ -12,8 +12,8 @@ mod yielding;
 
 use std::time::Duration;
 
-use self::phase::{FENCE_TIMEOUT, IoStopped, PendingFence, Phase, RelayLogApplied, VOTE_OVERDUE, Won};
-use self::state::{Candidate, Election, Requeue, WAIT_SLICE, wait};
+use self::phase::{IoStopped, PendingFence, Phase, RelayLogApplied, Won};
+use self::state::{Candidate, Election, Requeue, wait};
 use self::yielding::Setback;
 use crate::context::Context;
 use crate::decision::{Outcome, Ruling, require, try_rule};
@@ -31,22 +31,13 @@ use crate::model::reason::Reason;
 use crate::model::records::{Member, ServerRecord, Stance, Vote};
 use crate::model::rule::Rule;
 use crate::model::time::milliseconds;
+use crate::model::timers::election::{
+    FENCE_TIMEOUT, FETCH_SLICE, KEEP_DELAY_FOR, PAUSED_FENCE_TIMEOUT, RANK_DELAY, VOTE_OVERDUE, WAIT_SLICE,
+};
 use crate::quorum::{self, Ranking, Shortfall};
 use crate::records::topology;
 use crate::recovery::restart;
 use crate::retry;
-
-/// Timeout for one attempt to fence the old primary before a claim.
-const PAUSED_FENCE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Timeout for a single fetch from another voter. The rule repeats it as needed.
-const FETCH_SLICE: Duration = WAIT_SLICE.saturating_mul(4);
-
-/// Voting delay per position in the ranking.
-const RANK_DELAY: Duration = Duration::from_millis(25);
-
-/// How long a replica keeps its delay or `UNTIL`, in case another voter has the same transactions.
-const KEEP_DELAY_FOR: Duration = Duration::from_secs(2);
 
 /// The hint for an election that will not end without an operator.
 const BLOCKED_HINT: &str = "restore a missing member, or see 'mysql-ha-agent promote --dry-run --allow-data-loss'";

@@ -20,21 +20,9 @@ use crate::model::records::{DurabilityMode, Member, Vote};
 use crate::model::results::Enabling;
 use crate::model::snapshot::{Session, Versioned};
 use crate::model::time::Moment;
+use crate::model::timers::election::{FENCE_TIMEOUT, REQUESTED_VOTE_WAIT, VOTE_OVERDUE, VOTE_WAIT};
 use crate::quorum::{self, Lock, Shortfall};
 use crate::records::topology;
-
-/// Timeout for fencing the old primary before the IO thread stops. It usually takes about 30 ms.
-pub(super) const FENCE_TIMEOUT: Duration = Duration::from_millis(600);
-
-/// A member that can vote has done so within this time.
-pub(super) const VOTE_OVERDUE: Duration = Duration::from_secs(5);
-
-/// How long the leader waits for votes beyond the quorum, to find the most advanced candidate.
-const VOTE_WAIT: Duration = Duration::from_millis(500);
-
-/// Replaces [`VOTE_WAIT`] after an operator's request. Members then vote anew, and non-sync replicas must first stop
-/// replicating.
-const REQUESTED_VOTE_WAIT: Duration = Duration::from_secs(3);
 
 /// Where a member stands in the election, in order. Votes come and go, so every step determines the phase anew, and it
 /// may be an earlier one than before.

@@ -1,8 +1,5 @@
 //! What a member remembers during an election, and what it knows in one step.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
 use crate::context::Context;
 use crate::decision::Outcome;
 use crate::eligibility::{candidates, policy, ranking};
@@ -16,14 +13,10 @@ use crate::model::reason::Reason;
 use crate::model::records::{Phases, Role, Topology, Vote};
 use crate::model::snapshot::Versioned;
 use crate::model::time::{Moment, in_ms};
+use crate::model::timers::election::STALL_TIME;
 use crate::quorum::{self, Lock};
 use crate::retry;
-
-/// Timeout for a single wait on MySQL. The rule repeats it as needed.
-pub(super) const WAIT_SLICE: Duration = Duration::from_millis(500);
-
-/// An applier that commits nothing for this long may be blocked by a lock.
-const STALL_TIME: Duration = Duration::from_secs(2);
+use std::collections::BTreeMap;
 
 /// What a member remembers of an election: when things began, and what it has tried. The phase is not stored.
 #[derive(Debug, Clone, PartialEq)]

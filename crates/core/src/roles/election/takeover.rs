@@ -21,19 +21,11 @@ use crate::model::records::{Durability, Lease, Role, Topology};
 use crate::model::rule::Rule;
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
+use crate::model::timers::takeover::{CHECK_INTERVAL, CONNECT_TIMEOUT, PRE_VOTE_TTL};
 use crate::model::voting::VotingRules;
 use crate::quorum::{self, Lock};
 use crate::readiness::{self, Readiness};
 use crate::records::topology;
-
-/// Timeout of a connection check. The round trip to the primary must be shorter. A takeover waits for two.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(125);
-
-/// Pause between checks after the first two. It leaves the MySQL executor free for the election.
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-
-/// How long a pre-vote stands unless another check confirms it.
-const PRE_VOTE_TTL: Duration = Duration::from_secs(1);
 
 /// A replica's connection checks of a primary whose renewal is overdue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

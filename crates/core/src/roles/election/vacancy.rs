@@ -17,24 +17,15 @@ use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Durability, Role, Stance};
 use crate::model::server::Health;
+use crate::model::timers::election::{
+    CALLS_UNDER_FAILSAFE, CALLS_WITH_MASTER, CALLS_WITHOUT_MASTER, WRITING_FOR_HEARTBEATS,
+};
 use crate::model::voting::VotingRules;
 use crate::quorum;
 use crate::readiness;
 use crate::records::ownership::master_of;
 use crate::records::topology;
 use crate::recovery::restart;
-
-/// How many ZooKeeper call timeouts the primary's grace period includes if `master` is gone.
-const CALLS_WITHOUT_MASTER: u32 = 1;
-
-/// How many call timeouts the grace period includes while `master` still exists.
-const CALLS_WITH_MASTER: u32 = 2;
-
-/// How many call timeouts the grace period includes under the failsafe, with or without `master`.
-const CALLS_UNDER_FAILSAFE: u32 = 2;
-
-/// The primary counts as writing for this many heartbeat intervals after its last transaction arrived.
-const WRITING_FOR_HEARTBEATS: u32 = 3;
 
 /// Returns why there is no primary, or `None` if there is one.
 pub(crate) fn cause(ctx: &Context<'_>, receiver: &Receiver) -> Option<Reason> {

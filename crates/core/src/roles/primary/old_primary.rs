@@ -1,20 +1,14 @@
 //! Fences the previous primary over the network until it is known to be read-only.
 
-use std::time::Duration;
-
 use crate::context::Context;
 use crate::local_state::LocalState;
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::message::Message;
 use crate::model::records::Member;
 use crate::model::time::Moment;
+use crate::model::timers::promotion::REPEATED_FENCE_TIMEOUT;
 use crate::plan::Plan;
 use crate::retry;
-
-/// Timeout for remote fences after the promotion. Each attempt occupies the executor, but must allow a dozen cross-zone
-/// round trips to a server that just resumed. Retries matter because a suspended VM's clock may have stopped too, so
-/// its agent would allow writes for the rest of its lease.
-const FENCE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns the old primary, until its agent or a fence confirms it read-only.
 pub(super) fn unfenced<'a>(ctx: &Context<'a>, local: &LocalState) -> Option<(&'a String, &'a Member)> {
@@ -48,6 +42,10 @@ pub(super) fn retry_fence(ctx: &Context<'_>, local: &mut LocalState, plan: &mut 
 
     if ctx.attempts(MysqlKind::FenceRemote).is_due(retry::REMOTE_FENCE) {
         let acknowledged = false;
-        plan.mysql(Some(MysqlAction::fence_remote(member, FENCE_TIMEOUT, acknowledged)));
+        plan.mysql(Some(MysqlAction::fence_remote(
+            member,
+            REPEATED_FENCE_TIMEOUT,
+            acknowledged,
+        )));
     }
 }

@@ -2,8 +2,6 @@
 //!
 //! [`Promotion::step`] says what happens in each phase.
 
-use std::time::Duration;
-
 use super::writes::{self, OldLease, OldPrimaryFenced};
 use super::{steady, step_down};
 use crate::context::{Context, Term};
@@ -21,12 +19,10 @@ use crate::model::records::{
 use crate::model::rule::Rule;
 use crate::model::snapshot::Versioned;
 use crate::model::time::{Moment, in_ms};
+use crate::model::timers::promotion::ENABLE_WRITES_TIMEOUT;
 use crate::records::ownership::release_ops;
 use crate::records::topology;
 use crate::roles::election::state::Election;
-
-/// How long to try enabling writes before yielding the role.
-const ENABLE_WRITES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How far the promotion has come. No phase permits anything: every step checks the old lease anew.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -14,12 +14,12 @@ use crate::model::rule::Rule;
 use crate::model::server::Health;
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
+use crate::model::timers::switchover::DISABLE_WRITES_TIMEOUT;
 use crate::readiness;
 use crate::records::ownership::release_ops;
 use crate::records::topology;
 use crate::recovery::restart;
 use crate::retry;
-use crate::switchover::DISABLE_WRITES_TIMEOUT;
 
 /// Handles a holder of the lease whose server has failed or was manually fenced.
 pub(super) fn step(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) -> Option<Ruling> {

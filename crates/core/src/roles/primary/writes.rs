@@ -13,16 +13,11 @@ use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::reason::Reason;
 use crate::model::records::{Role, Topology};
 use crate::model::time::Moment;
+use crate::model::timers::promotion::{FENCE_TIMEOUT, MAX_FENCE_TIMEOUT};
 use crate::model::view::LocalLease;
 use crate::retry;
 use crate::roles::election::state::Claim;
 use crate::standby::witness::ActiveSide;
-
-/// Timeout for remotely fencing the old primary when nothing else delays the promotion.
-const FENCE_TIMEOUT: Duration = Duration::from_millis(200);
-
-/// The longest timeout of a remote fence while the promotion waits for the old lease anyway.
-const MAX_FENCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Evidence that the old primary is fenced as far as the protocol requires: the wait that the claim computed is over,
 /// or a remote fence has succeeded since the old lease expired. A forced promotion may still leave a second writer.

@@ -17,21 +17,9 @@ use crate::model::reason::Reason;
 use crate::model::records::{Lease, Role};
 use crate::model::snapshot::{Session, Versioned};
 use crate::model::time::Moment;
-
-/// Connection timeout for a reachability check. It allows a round trip on any network fit for replication.
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
-
-/// Interval between reachability checks.
-pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Interval and timeout of the checks for a primary's return while its lease runs out. The vote waits for the last one.
-const RETURN_INTERVAL: Duration = Duration::from_millis(100);
-
-/// How long [`SILENCE_AFTER_FALSE_ALARM`] applies after a false alarm.
-const FALSE_ALARM_MEMORY: Duration = Duration::from_secs(15);
-
-/// After a false alarm, the IO thread is stopped only after a silence of this many heartbeats.
-const SILENCE_AFTER_FALSE_ALARM: u32 = 5;
+use crate::model::timers::failsafe::{
+    CONNECT_TIMEOUT, FALSE_ALARM_MEMORY, PROBE_INTERVAL, RETURN_INTERVAL, SILENCE_AFTER_FALSE_ALARM,
+};
 
 /// Like [`check_primary`], but without a ZooKeeper session. If the dead host also ran the ZooKeeper leader, electing a
 /// new one can take the whole lease TTL.

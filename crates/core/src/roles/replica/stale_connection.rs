@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use super::probe::{CONNECT_TIMEOUT, PROBE_INTERVAL};
 use super::state::{Phase, Silence};
 use crate::context::Context;
 use crate::decision::Outcome;
@@ -16,6 +15,7 @@ use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::reason::Reason;
 use crate::model::records::{Master, Role, ServerRecord};
 use crate::model::time::Moment;
+use crate::model::timers::failsafe::{CONNECT_TIMEOUT, PROBE_INTERVAL};
 
 /// The first check waits for one heartbeat interval plus this margin.
 const FIRST_CHECK_MARGIN: Duration = Duration::from_millis(100);
