@@ -5,7 +5,7 @@
 //! which may block, and stays pending for as long as the server is contained. The second inspects, kills and verifies.
 //! The third disconnects the clients of a server that is to be contained.
 //!
-//! Fencing never disables semi-sync while a client's commit waits, because it would return OK
+//! Fencing never disables semi-sync, because unacknowledged commits would return OK
 //! (`docs/internals/hazards.md#10-released-commits`).
 
 use std::collections::BTreeSet;

@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use mysql_ha_core::fencing::containment::IfBlocked;
 use mysql_ha_core::fencing::escalation::FenceStep;
-use mysql_ha_core::fencing::kill::{self, Blocker};
+use mysql_ha_core::fencing::kill;
 use mysql_ha_core::model::timers::fencing::PROOF_INTERVAL;
 
 use super::attempt::{Attempt, time_until};
@@ -15,7 +15,6 @@ use super::fence::{Fence, OFFLINE};
 use super::report::{Fenced, Report};
 use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{MAX_LOCK_WAIT, within};
-use crate::mysql::replication::semisync;
 use crate::mysql::sessions::blockers::{self, Session};
 use crate::mysql::sessions::spared::is_exempt;
 
@@ -228,11 +227,7 @@ impl Fence {
         }
 
         if inspection.is_offline {
-            if if_blocked == IfBlocked::Retire && inspection.blocker == Blocker::Heartbeat {
-                self.start_releasing_heartbeats(inspection.blocked);
-            } else {
-                self.start_disconnecting(inspection.blocked);
-            }
+            self.start_disconnecting(inspection.blocked);
             return Some(Fenced::Contained);
         }
 
@@ -285,18 +280,6 @@ impl Fence {
     fn start_disconnecting(&mut self, sessions: Vec<u64>) {
         self.disconnect
             .start(|mut conn| async move { containment::disconnect(&mut conn, sessions).await });
-    }
-
-    /// Like [`Self::start_disconnecting`], but then lets the waiting heartbeats finish. The agent reconciles them when
-    /// the server rejoins.
-    fn start_releasing_heartbeats(&mut self, sessions: Vec<u64>) {
-        self.disconnect.start(|mut conn| async move {
-            let disconnected = containment::disconnect(&mut conn, sessions).await?;
-            if let Err(error) = semisync::await_acknowledgements(&mut conn, 0).await {
-                tracing::warn!(event = "heartbeat_stuck", %error, "cannot release the former primary's heartbeat");
-            }
-            Ok(disconnected)
-        });
     }
 
     /// Inspects the sessions, and records what blocks read-only. Returns `None` if no read-only statement is pending,

@@ -6,7 +6,7 @@
 //! are killed.
 //!
 //! Only the last step differs from a normal fence. Unless a client's commit is waiting, mysqld may shut down cleanly, even
-//! if something else blocks read-only ([`kill::reason`]).
+//! if something else blocks read-only ([`kill::reason_before_shutdown`]).
 //!
 //! - A running agent could re-enable writes under its lease. `prestop` prevents that by recording the incarnation first
 //!   ([`crate::os::files::presence::BeingStopped`]), and checks for waiting commits last.
@@ -77,9 +77,9 @@ impl Fence {
         }
 
         let why = match self.find_blocker().await {
-            Ok(blocker) => match kill::reason(IfBlocked::Retire, Some(blocker)) {
-                None if blocker == Blocker::Heartbeat => return self.let_shutdown_complete_heartbeat().await,
-                None => return Stop::Ready,
+            Ok(None) => return Stop::Ready,
+            Ok(Some(blocker)) => match kill::reason_before_shutdown(blocker) {
+                None => return self.let_shutdown_complete_heartbeat().await,
                 Some(reason) => reason.to_string(),
             },
             Err(_) if is_gone() => return Stop::Gone,
@@ -110,19 +110,19 @@ impl Fence {
         }
     }
 
-    /// Returns whose commits wait for an acknowledgement. Retries once, in case the connection was killed.
-    async fn find_blocker(&mut self) -> Result<Blocker, MysqlError> {
+    /// Returns what blocks read-only, if a commit waits for an acknowledgement. Retries once, in case the connection was killed.
+    async fn find_blocker(&mut self) -> Result<Option<Blocker>, MysqlError> {
         let conn = &mut self.control_conn;
         let waiting = match waiting_commits(conn, LIST_TIMEOUT).await {
             Err(_) => waiting_commits(conn, LIST_TIMEOUT).await?,
             Ok(count) => count,
         };
         if waiting == 0 {
-            return Ok(Blocker::Transient);
+            return Ok(None);
         }
 
         let lists_locks = true;
         let sessions = blockers::sessions(conn, LIST_TIMEOUT).await?;
-        Ok(containment::worst_blocker(&sessions, lists_locks))
+        Ok(Some(containment::worst_blocker(&sessions, lists_locks)))
     }
 }

@@ -226,10 +226,15 @@ async fn retire_until_read_only(server: &Server, budget: Duration) -> u32 {
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn a_former_primary_is_not_killed_for_a_heartbeat() {
+async fn a_former_primary_does_not_disable_semi_sync_for_a_heartbeat() {
     let server = server().await;
     let _heartbeat = waiting_heartbeat(&server).await;
-    assert!(retire_until_read_only(&server, BUDGET).await > 0);
+    let mut fence = fence_of(&server, true).await;
+    let report = fence.escalate(BUDGET, IfBlocked::Retire, || true).await;
+    assert_eq!(
+        (report.fenced, report.kill_reason),
+        (Fenced::Dead, Some(KillReason::StuckHeartbeat))
+    );
 }
 
 /// Leaves a write of the agent waiting for an acknowledgement.

@@ -20,11 +20,17 @@ pub enum KillReason {
     #[strum(to_string = "it could still have acknowledged a client's commit")]
     MayAcknowledge,
     /// The lease can be released only for a server that is read-only or dead.
-    #[strum(to_string = "its successor was waiting for it")]
+    #[strum(to_string = "no other server could take over while it was writable")]
     BlocksSuccessor,
     /// Completing the commit would leave a transaction that the next primary lacks. Only a crash lets it be rewound.
     #[strum(to_string = "a client's commit could not be acknowledged, and only a restart can take it back")]
     StuckCommit,
+    /// Disabling semi-sync would end the wait, but let a privileged client write
+    /// (`docs/internals/hazards.md#36-lost-barrier`).
+    #[strum(
+        to_string = "it has been replaced, and a heartbeat that no replica will acknowledge kept it from rejoining"
+    )]
+    StuckHeartbeat,
 }
 
 /// Returns why to kill a server that is not read-only, or `None` to leave it running. `blocker` is `None` unless the
@@ -34,6 +40,12 @@ pub fn reason(if_blocked: IfBlocked, blocker: Option<Blocker>) -> Option<KillRea
         (IfBlocked::Kill, _) => Some(KillReason::BlocksSuccessor),
         (_, None) => Some(KillReason::MayAcknowledge),
         (IfBlocked::Retire, Some(Blocker::ClientCommit)) => Some(KillReason::StuckCommit),
+        (IfBlocked::Retire, Some(Blocker::Heartbeat)) => Some(KillReason::StuckHeartbeat),
         (IfBlocked::Retire | IfBlocked::Contain, Some(_)) => None,
     }
+}
+
+/// Returns why to kill a fenced server instead of shutting it down. A shutdown confirms every waiting commit.
+pub fn reason_before_shutdown(blocker: Blocker) -> Option<KillReason> {
+    (blocker == Blocker::ClientCommit).then_some(KillReason::StuckCommit)
 }
