@@ -9,6 +9,7 @@ use tracing::debug;
 use crate::agent::context::TaskContext;
 use crate::mysql::actions::events::{enable, record_disabled};
 use crate::mysql::connection::LazyConnection;
+use mysql_ha_core::model::server::Server;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,7 +34,9 @@ pub(crate) async fn manage_events(ctx: TaskContext) {
             continue;
         };
         // Enable nothing in an adopted cluster (epoch 1): its events were already disabled, and nobody missed them.
-        let was_promoted = epoch > 1;
+        // `bootstrap` also begins with that epoch, but enables writes.
+        let has_enabled_writes = |server: &Server| server.actions.writes_enabled_at.is_some();
+        let was_promoted = epoch > 1 || ctx.shared.server.inspect(has_enabled_writes);
 
         let mut delay = POLL_INTERVAL;
         if was_promoted && tried_in != Some(epoch) {
