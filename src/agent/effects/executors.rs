@@ -266,10 +266,7 @@ impl MysqlExecutor {
         let mut result = match should_execute {
             Ok(true) => self.execute(&mut control, action).await,
             // The clone is no longer wanted, or has already started. Its result is polled from the server.
-            Ok(false) => {
-                server.update(Execution::end_lift);
-                return drop(busy);
-            }
+            Ok(false) => return drop(busy),
             Err(error) => Err(error),
         };
         let took = now().since(started);
@@ -459,12 +456,6 @@ impl MysqlExecutor {
                 }
             }
             Some(Prerequisite::CloneRecord) => {
-                // Only the plugin knows the previous clone. A server that has never replicated normally may lack it.
-                let load_plugin = MysqlAction::LoadPlugins {
-                    lift: true,
-                    semi_sync: false,
-                };
-                control.execute(&load_plugin).await?;
                 let previous = control.last_clone().await?;
                 return prepare_clone(&self.ctx, action, previous).await;
             }

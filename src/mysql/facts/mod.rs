@@ -437,7 +437,7 @@ impl Settings {
     /// Returns whether these cached settings may still be used for the mysqld process `incarnation`.
     fn is_valid_for(&self, incarnation: &str) -> bool {
         // Do not cache an incomplete setup. Another connection may be about to fix it.
-        let is_complete = self.plugins.has_both() && self.row.is_on("restarts_closed");
+        let is_complete = self.plugins.has_both() && self.row.is_on("restarts_closed") && !self.row.is_on("no_clone");
 
         is_complete && self.incarnation == incarnation && self.read_at.elapsed() < SETTINGS_AGE
     }

@@ -72,11 +72,6 @@ impl Execution {
         server.actions.lifts_super_read_only = true;
     }
 
-    /// Ends that declaration, for an action that is given up without [`Self::finish`].
-    pub fn end_lift(server: &mut Server) {
-        server.actions.lifts_super_read_only = false;
-    }
-
     /// Returns the action.
     pub fn action(&self) -> &MysqlAction {
         &self.action
@@ -120,7 +115,7 @@ impl Execution {
     pub fn finish(self, server: &mut Server, result: Result<ActionResult, ActionError>, read: ReadBack, now: Moment) {
         let kind = self.action.kind();
         server.actions.running = None;
-        Self::end_lift(server);
+        server.actions.lifts_super_read_only = false;
         if server.actions.enabling == Enabling::UnderWay {
             server.actions.enabling = Enabling::Returned(read.sent);
         }

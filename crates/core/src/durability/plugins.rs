@@ -10,7 +10,7 @@
 //!   stopped meanwhile, but never during a long transaction.
 //! - The action could undo a former primary's fence. `super_read_only` is disabled only while another member is
 //!   primary.
-//! - A manually fenced server is left alone.
+//! - A manually fenced server is left alone, unless it is being cloned.
 //! - Failures (missing privilege or library) are retried with backoff ([`retry::LOAD_PLUGINS`]).
 //! - A lock, such as a backup's, could block `super_read_only` for hours. The action then fails before changing
 //!   anything, which does not count as an attempt.
@@ -46,7 +46,29 @@ pub(crate) fn load(
     progress: &ReplicationProgress,
     lift: bool,
 ) -> Option<MysqlAction> {
-    if !ctx.healthy() || ctx.view.server.manually_fenced {
+    if ctx.view.server.manually_fenced {
+        return None;
+    }
+    next_attempt(ctx, state, progress, lift)
+}
+
+/// Like [`load`], for a read-only server that is to be cloned, or has been. An operator may have fenced it for that.
+pub(crate) fn load_for_clone(
+    ctx: &Context<'_>,
+    state: &mut Option<Loading>,
+    progress: &ReplicationProgress,
+) -> Option<MysqlAction> {
+    let lift = true;
+    next_attempt(ctx, state, progress, lift)
+}
+
+fn next_attempt(
+    ctx: &Context<'_>,
+    state: &mut Option<Loading>,
+    progress: &ReplicationProgress,
+    lift: bool,
+) -> Option<MysqlAction> {
+    if !ctx.healthy() {
         return None;
     }
 

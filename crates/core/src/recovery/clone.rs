@@ -7,7 +7,7 @@ use super::preconditions;
 use crate::context::Context;
 use crate::decision::Outcome;
 use crate::message::{describe_errant, record_incident};
-use crate::model::action::{Action, MysqlKind};
+use crate::model::action::{Action, MysqlAction, MysqlKind};
 use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::Role;
@@ -143,6 +143,15 @@ pub(crate) fn record_attempt(
     {
         attempt.last_asked = ctx.now;
     }
+}
+
+/// Waits for the clone plugin, which starts a clone and shows how it has ended. `load` is the attempt that is due.
+pub(crate) fn await_plugin(ctx: &Context<'_>, load: Option<MysqlAction>) -> Outcome {
+    let mut text = Message::new("loading the clone plugin");
+    if let Some(failure) = ctx.attempts(MysqlKind::LoadPlugins).failure() {
+        text = text.and(failure.why.clone());
+    }
+    waiting(text).maybe_mysql(load)
 }
 
 /// Ends a clone that has dropped nothing.

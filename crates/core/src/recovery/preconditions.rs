@@ -233,7 +233,7 @@ pub fn rejoin_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<M
         return Some("failover is paused".into());
     }
 
-    if ctx.facts().is_some_and(ServerFacts::writable) {
+    if ctx.facts().is_some_and(ServerFacts::writable) && !ctx.actions().lifts_super_read_only {
         return Some(Message::new("this server is writable").with_hint("SET GLOBAL super_read_only=ON"));
     }
     if ctx.own_locks().next().is_some() {

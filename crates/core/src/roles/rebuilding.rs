@@ -129,22 +129,13 @@ fn monitor(ctx: &Context<'_>, state: &mut Rebuilding, local: &mut LocalState, re
             "cloning from {donor}: waiting for the local MySQL server to respond"
         )),
         Phase::Running(progress) => report_progress(ctx, record, progress),
-        Phase::WithoutPlugin => load_plugin(ctx, local, donor),
+        Phase::WithoutPlugin => {
+            let load = plugins::load_for_clone(ctx, &mut local.loading, &local.eligibility.progress);
+            clone::await_plugin(ctx, load)
+        }
         Phase::Complete => finish(ctx, record),
         Phase::Broken(why) => handle_failure(ctx, state, &mut local.cloning, record, why),
     }
-}
-
-/// Loads the plugin, which then shows how the clone has ended.
-fn load_plugin(ctx: &Context<'_>, local: &mut LocalState, donor: &str) -> Outcome {
-    let mut text = Message::new(format!("cloning from {donor}: loading the clone plugin again"));
-    if let Some(failure) = ctx.attempts(MysqlKind::LoadPlugins).failure() {
-        text = text.and(failure.why.clone());
-    }
-
-    let lift_read_only = true;
-    let load = plugins::load(ctx, &mut local.loading, &local.eligibility.progress, lift_read_only);
-    clone::waiting(text).maybe_mysql(load)
 }
 
 /// Reports that mysqld has exited, and whether the operator must start it.

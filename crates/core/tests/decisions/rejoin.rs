@@ -921,6 +921,23 @@ fn clone_unknown_to_a_restarted_mysqld_is_not_awaited() {
     assert!(world.step().outcome.detail.to_string().contains("failed (attempt"));
 }
 
+#[test]
+fn a_clone_waits_for_its_plugin_even_on_a_fenced_server() {
+    let mut world = ready().with(|world| {
+        world.facts().no_clone_plugin = true;
+        world.view.server.manually_fenced = true;
+    });
+    assert_eq!(names(&world.step()), ["LoadPlugins"]);
+
+    // A probe sees the installation half done.
+    world.view.server.actions.running = Some(MysqlKind::LoadPlugins);
+    world.view.server.actions.lifts_super_read_only = true;
+    world.facts().no_clone_plugin = false;
+    world.facts().super_read_only = false;
+    let decision = world.step();
+    assert_eq!((decision.rule, names(&decision).len()), (Rule::StartClone, 0));
+}
+
 /// While the action that starts CLONE runs, the agent neither retries nor fences for the missing `super_read_only`.
 #[test]
 fn starting_clone_is_not_interrupted() {

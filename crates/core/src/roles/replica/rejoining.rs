@@ -7,6 +7,7 @@ use super::state::Replica;
 use super::{errors, source};
 use crate::context::Context;
 use crate::decision::Outcome;
+use crate::durability::plugins;
 use crate::eligibility::filters;
 use crate::local_state::LocalState;
 use crate::message::describe_errant;
@@ -60,6 +61,11 @@ pub(super) fn start_clone(server: Available<'_>, local: &mut LocalState, pending
         return cancel(request);
     }
 
+    // A server that has never replicated normally may lack it.
+    if facts.no_clone_plugin || ctx.actions().running == Some(MysqlKind::LoadPlugins) {
+        let load = plugins::load_for_clone(ctx, &mut local.loading, &local.eligibility.progress);
+        return clone::await_plugin(ctx, load);
+    }
     if preconditions::may_receive(facts) || ctx.actions().enabling != Enabling::No {
         let text = "preparing to clone: stopping the IO thread and semi-sync";
         return clone::waiting(text).mysql(MysqlAction::StopIo).urgent();
