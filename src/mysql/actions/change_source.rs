@@ -14,10 +14,12 @@ use mysql_ha_core::model::message::Message;
 
 use super::control::{Control, Settings};
 use super::{partial_transaction, relay_log};
+use crate::mysql::connection::dialect::SemiSync;
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
 use crate::mysql::connection::{Connection, Location, Row, STATEMENT_TIMEOUT, Target, literal};
 use crate::mysql::replication::channel;
 use crate::mysql::replication::channel_options::{self, ChannelOptions};
+use crate::mysql::replication::semisync;
 
 /// Poll interval. MySQL offers no way to wait for the IO thread's progress.
 pub(super) const POLL: Duration = Duration::from_millis(5);
@@ -180,8 +182,9 @@ async fn test_new_account(control: &Control, address: &str, status: &Row) -> Res
 /// Stops and resets a channel that replicates by file position, so that auto-positioning can be enabled. That requires
 /// stopping both threads, so this fails unless the applier catches up. `status` is the channel's row.
 async fn prepare_auto_position(control: &mut Control, status: &Row) -> Result<(), ControlError> {
-    if status.number("SQL_Delay") > Some(0) {
-        // A delayed replica never catches up while it receives.
+    // A replica that lags may never catch up while it receives. Unless commits need it, the next attempt continues.
+    let acknowledges = semisync::is_enabled(&mut control.conn, SemiSync::replica).await? == Some(true);
+    if !acknowledges || status.number("SQL_Delay") > Some(0) {
         control.stop_io().await?;
         control.undo.keep_stopped();
     }

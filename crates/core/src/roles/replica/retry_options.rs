@@ -24,7 +24,12 @@ pub(super) fn are_due(server: Available<'_>, reconnects_anyway: bool) -> bool {
         return true;
     }
 
-    // A connection can outlast its account or its certificate, so a new login must have been tried.
+    // A connection can outlast its account or its certificate, so a new login must have been tried. Only the
+    // configured account is, and the change to that one sets the options too.
+    let configured_user = &ctx.view.config.replication_user;
+    if !configured_user.is_empty() && channel.user != *configured_user {
+        return false;
+    }
     let own_record = ctx.view.snapshot.agents.get(ctx.me());
     let can_log_in = own_record.is_some_and(|agent| rehearsals::between(&agent.record, upstream.name).is_none());
     let request = ctx.view.snapshot.switchover.present();
