@@ -144,6 +144,8 @@ pub struct HookTracker {
     term: Option<u64>,
     /// The last fence before that `post_promote`. A later fence undoes the hook's effects, so it must run again.
     fenced_at: Option<Moment>,
+    /// `term` comes from an earlier agent process, and the server has not been seen since.
+    is_inherited: bool,
     /// The last known primary.
     primary: Option<KnownPrimary>,
     /// The predecessor of `primary`.
@@ -172,6 +174,7 @@ impl HookTracker {
     pub fn new(term: Option<u64>) -> Self {
         Self {
             term,
+            is_inherited: term.is_some(),
             ..Self::default()
         }
     }
@@ -179,6 +182,7 @@ impl HookTracker {
     /// Updates the state and returns the hook that is due, if any.
     pub fn observe(&mut self, ctx: &Context<'_>, decision: &Decision) -> Option<Call> {
         self.record_primary(ctx);
+        self.check_inherited_term(ctx);
 
         let topology = ctx.topology().map(|node| &node.record);
         let role_change = if ctx.may_write() {
@@ -191,6 +195,20 @@ impl HookTracker {
         }
 
         self.due_failover_failed(ctx, topology?, decision)
+    }
+
+    /// Distrusts an inherited term if the server has stopped being writable while no agent ran. The guard may have run
+    /// `fenced` then.
+    fn check_inherited_term(&mut self, ctx: &Context<'_>) {
+        if !self.is_inherited || ctx.view.server.health == Health::Unknown {
+            return;
+        }
+
+        self.is_inherited = false;
+        let is_stopped = ctx.view.server.is_down() || ctx.facts().is_some_and(|facts| !facts.writable());
+        if is_stopped {
+            self.term = self.term.and(Some(UNFINISHED));
+        }
     }
 
     /// Remembers the primary of each new epoch, and its predecessor.

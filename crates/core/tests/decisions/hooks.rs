@@ -337,6 +337,16 @@ fn post_demote_runs_when_mysqld_exits() {
 }
 
 #[test]
+fn post_promote_runs_again_if_mysqld_has_stopped_while_no_agent_ran() {
+    let mut tracker = HookTracker::new(Some(7));
+    let mut restarted = primary().with(|w| w.facts().super_read_only = true);
+    assert_eq!(hook_call(&mut tracker, &mut restarted), None);
+
+    let call = hook_call(&mut tracker, &mut primary());
+    assert_eq!(call.map(|call| call.event), Some(Event::PostPromote));
+}
+
+#[test]
 fn post_promote_gets_the_old_primary() {
     let mut tracker = HookTracker::default();
     let mut world = primary();
