@@ -30,12 +30,30 @@ use mysql_ha_core::model::time::Moment;
 
 /// The number of connections for [`Tries::AnyOfSeveral`]. If a quarter of the packets are lost, two in three fail.
 const OVERLAPPING_TRIES: u32 = 12;
-/// The number of connections for [`Tries::AllOfSeveral`].
-const CONSECUTIVE_TRIES: u32 = OVERLAPPING_TRIES / 2;
+/// The number of connections for [`check_link`]. It is repeated throughout a stall, so it must hardly ever pass by luck.
+const CONSECUTIVE_TRIES: u32 = 12;
 
 /// Checks that the host accepts TCP connections (`MysqlAction::Reach`). With `greeting`, the server must respond too.
 /// Does not wait for a login, because a hung login would be inconclusive.
 pub(super) async fn reach(target: &Target, limit: Duration, greeting: bool, tries: Tries) -> Result<(), ControlError> {
+    let further_tries = 0;
+    connect_without_login(target, limit, greeting, tries, further_tries).await
+}
+
+/// Checks that many connections in a row get the greeting within `limit` (`MysqlAction::CheckLink`).
+pub(super) async fn check_link(target: &Target, limit: Duration) -> Result<(), ControlError> {
+    let greeting = true;
+    connect_without_login(target, limit, greeting, Tries::One, CONSECUTIVE_TRIES - 1).await
+}
+
+/// Connects as [`reach`] does. After a success, each of `further_tries` must succeed too.
+async fn connect_without_login(
+    target: &Target,
+    limit: Duration,
+    greeting: bool,
+    tries: Tries,
+    further_tries: u32,
+) -> Result<(), ControlError> {
     let at = target.location().to_string();
 
     // A resolver failure says nothing about the primary, and hits all replicas at once.
@@ -61,8 +79,8 @@ pub(super) async fn reach(target: &Target, limit: Duration, greeting: bool, trie
     let mut result = within(limit, &at, first_to_finish).await;
     let has_connected = result.is_ok();
 
-    if has_connected && tries == Tries::AllOfSeveral {
-        for _ in 1..CONSECUTIVE_TRIES {
+    if has_connected {
+        for _ in 0..further_tries {
             result = within(limit, &at, connect_after(Duration::ZERO, &addresses, &at, greeting)).await;
             if result.is_err() {
                 break;

@@ -189,6 +189,9 @@ impl Control {
             } => peer::reach(&self.at(address)?, *limit, *greeting, *tries)
                 .await
                 .map(|()| ActionResult::Done),
+            MysqlAction::CheckLink { address, limit } => peer::check_link(&self.at(address)?, *limit)
+                .await
+                .map(|()| ActionResult::Done),
             MysqlAction::FlushBinaryLog => binlog::rotate(&mut self.conn, binlog::IDLE_ROTATE_BYTES)
                 .await
                 .map(|()| ActionResult::Done),

@@ -695,10 +695,15 @@ async fn reachability_does_not_depend_on_a_login() {
         address,
         limit: LONG,
         greeting: true,
-        tries: Tries::AllOfSeveral,
+        tries: Tries::AnyOfSeveral,
     };
     server.root_runs(&["ALTER USER agent ACCOUNT LOCK"]).await;
     assert_eq!(act(&server, reach(server.address())).await.unwrap(), ActionResult::Done);
+    let check_link = MysqlAction::CheckLink {
+        address: server.address(),
+        limit: LONG,
+    };
+    assert_eq!(act(&server, check_link).await.unwrap(), ActionResult::Done);
     let nobody = std::net::TcpListener::bind("127.0.0.1:0")
         .unwrap()
         .local_addr()

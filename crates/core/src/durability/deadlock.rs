@@ -11,7 +11,7 @@ use super::{ack_count, bypass};
 use crate::context::Context;
 use crate::decision::Outcome;
 use crate::eligibility::rehearsals;
-use crate::model::action::{MysqlAction, MysqlKind, Purpose, Tries};
+use crate::model::action::{MysqlAction, MysqlKind, Purpose};
 use crate::model::facts::is_denial;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Bypass, Role, Topology};
@@ -44,7 +44,7 @@ pub(crate) fn resolve(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &Trac
     }
 
     // Across a partition, releasing would only rule out the failover that can still succeed.
-    match ctx.attempts(MysqlKind::Reach).since(deadlock.since).result() {
+    match ctx.attempts(MysqlKind::CheckLink).since(deadlock.since).result() {
         None => return Some(reach(replicas[deadlock.failed_checks % replicas.len()])),
         Some(Err(_)) => {
             deadlock.since = ctx.now;
@@ -83,11 +83,9 @@ fn reach(replica: &AgentRecord) -> Outcome {
         "{} is back, but does not acknowledge; checking that it is reachable",
         replica.name
     );
-    Outcome::wait(Role::Primary, Reason::Blocked, text).mysql(MysqlAction::Reach {
+    Outcome::wait(Role::Primary, Reason::Blocked, text).mysql(MysqlAction::CheckLink {
         address: replica.address.clone(),
         limit: CONNECT_TIMEOUT,
-        greeting: true,
-        tries: Tries::AllOfSeveral,
     })
 }
 

@@ -85,8 +85,14 @@ pub(crate) fn scenarios(case: Add<'_>) {
         renewed,
     );
 
-    case(Rule::Reconnect, "following", "Reach", "nothing arrives", silent(|_| {}));
-    let answers = |w: &mut World| w.succeeded(MysqlKind::Reach, w.now);
+    case(
+        Rule::Reconnect,
+        "following",
+        "CheckLink",
+        "nothing arrives",
+        silent(|_| {}),
+    );
+    let answers = |w: &mut World| w.succeeded(MysqlKind::CheckLink, w.now);
     case(
         Rule::SteadyReplica,
         "following",
@@ -108,12 +114,20 @@ pub(crate) fn scenarios(case: Add<'_>) {
     });
     case(Rule::SteadyReplica, "following", "", "one reconnect is enough", done);
     let back = silent(|_| {}).with(|w| {
-        w.failed(MysqlKind::Reach, "timeout", NOW, true);
+        w.failed(MysqlKind::CheckLink, "timeout", NOW, true);
         w.step();
         w.wait(SECOND);
         answers(w);
     });
     case(Rule::Reconnect, "following", "Acknowledge", "the network is back", back);
+    let lossy = silent(|w| w.agent("db1").replicas.clear()).with(|w| w.succeeded(MysqlKind::Reach, w.now));
+    case(
+        Rule::Reconnect,
+        "following",
+        "CheckLink",
+        "one answer does not show a sound link",
+        lossy,
+    );
     let large = silent(|_| {}).with(|w| w.channel().read_position += 1);
     case(
         Rule::SteadyReplica,

@@ -68,7 +68,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
     case(
         Rule::BreakDeadlock,
         "blocked",
-        "Reach",
+        "CheckLink",
         "the replicas are back, and have not attached for 20 s",
         after(blocked(), 20),
     );
@@ -85,14 +85,14 @@ pub(crate) fn scenarios(case: Add<'_>) {
 fn a_deadlock_is_recorded_before_commits_are_released() {
     let hanging_logins = blocked().with(|w| w.view.server.service.logins.record(true));
     let mut world = after(hanging_logins, 1);
-    assert!(names(&world.step()).contains(&"Reach".to_owned()));
+    assert!(names(&world.step()).contains(&"CheckLink".to_owned()));
 
     let mut partitioned = world
         .clone()
-        .with(|w| w.failed(MysqlKind::Reach, "timed out", w.now, true));
+        .with(|w| w.failed(MysqlKind::CheckLink, "timed out", w.now, true));
     assert_ne!(partitioned.step().rule, Rule::BreakDeadlock);
 
-    world.succeeded(MysqlKind::Reach, world.now);
+    world.succeeded(MysqlKind::CheckLink, world.now);
     let recorded = written(&world.step());
     assert!(recorded.durability.degraded && recorded.durability.requires_acks());
     assert_eq!(recorded.durability.bypass, Some(Bypass::Deadlock));

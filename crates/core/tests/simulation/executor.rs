@@ -309,7 +309,7 @@ impl World {
                     Done::NotYet
                 }
             }
-            MysqlAction::Reach { address, limit, .. } => {
+            MysqlAction::Reach { address, limit, .. } | MysqlAction::CheckLink { address, limit } => {
                 let other = self.host_at(address);
                 let answers = self.reaches(i, other) && self.servers[other].answers();
                 match (answers, over(*limit)) {

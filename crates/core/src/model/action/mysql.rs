@@ -17,8 +17,6 @@ pub enum Tries {
     One,
     /// Several, within the one timeout, until one is answered. A failure shows that the host is gone.
     AnyOfSeveral,
-    /// Several in a row, each with the timeout. A success shows that the link is good.
-    AllOfSeveral,
 }
 
 /// An action on a MySQL server. Only one runs at a time.
@@ -222,8 +220,16 @@ pub enum MysqlAction {
         limit: Duration,
         /// Whether mysqld must also send its greeting. The kernel accepts connections for a frozen process.
         greeting: bool,
-        /// How many connections to try, and how many of them must succeed.
+        /// How many connections to try.
         tries: Tries,
+    },
+    /// Check that the link to `address` loses no packets: many connections in a row must each get mysqld's greeting.
+    /// Unlike with `Reach`, a failure does not show that the host is gone.
+    CheckLink {
+        /// `host:port`.
+        address: String,
+        /// The timeout of each connection.
+        limit: Duration,
     },
     /// Rotate the binary log if the current file is large, because each connecting replica scans it from the start.
     FlushBinaryLog,
@@ -386,6 +392,7 @@ impl MysqlKind {
             Self::DisableWrites => "disable writes",
             Self::FenceRemote => "fence old primary",
             Self::Reach => "test connection",
+            Self::CheckLink => "test link",
             Self::FlushBinaryLog => "rotate binary log",
             Self::SetSuperReadOnly => "set super_read_only",
             Self::PersistReadOnly => "persist read-only",
@@ -438,6 +445,7 @@ impl MysqlAction {
             | Self::ReconcileHeartbeats { address, .. }
             | Self::ReconcileNoOps { address, .. }
             | Self::FenceRemote { address, .. }
+            | Self::CheckLink { address, .. }
             | Self::Reach { address, .. } => Some(address),
             _ => None,
         }

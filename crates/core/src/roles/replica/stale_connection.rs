@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::decision::Outcome;
 use crate::durability::acks;
 use crate::fencing::failsafe::Growth;
-use crate::model::action::{MysqlAction, MysqlKind, Tries};
+use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::reason::Reason;
 use crate::model::records::{Master, Role, ServerRecord};
@@ -48,7 +48,7 @@ pub(super) fn reconnect(
     let silence = silence.insert(current);
 
     if let Phase::Checking { due, was_down } = silence.phase {
-        let is_reachable = match ctx.attempts(MysqlKind::Reach).since(due).result() {
+        let is_reachable = match ctx.attempts(MysqlKind::CheckLink).since(due).result() {
             Some(result) => result.is_ok(),
             None if ctx.now < due => return None,
             None => return Some(check_reachability(primary)),
@@ -83,12 +83,10 @@ fn begin_silence(ctx: &Context<'_>, position: u64) -> Silence {
 }
 
 fn check_reachability(primary: &Master) -> Outcome {
-    let reach = MysqlAction::Reach {
+    // Over a link that still loses packets, a login takes longer than the next retransmission.
+    let reach = MysqlAction::CheckLink {
         address: primary.address.clone(),
         limit: CONNECT_TIMEOUT,
-        greeting: true,
-        // Over a link that still loses packets, a login takes longer than the next retransmission.
-        tries: Tries::AllOfSeveral,
     };
 
     let text = format!("nothing arrives from {}; checking that it is reachable", primary.name);
