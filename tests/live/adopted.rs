@@ -4,7 +4,9 @@ use std::time::{Duration, Instant};
 
 use support::past::Past;
 use support::test_bed::{LIMIT, TestBed, at_rest, lossless};
-use support::{ClusterOptions, Kind, MYSQL_PORT, run, wait_for};
+use support::{ClusterOptions, MYSQL_PORT, run, wait_for};
+
+use super::rejoin::KeptRunning;
 
 #[test]
 #[ignore = "needs servers"]
@@ -64,16 +66,9 @@ fn a_server_that_started_without_the_clone_plugin_can_be_cloned() {
         let forget = ["SET sql_log_bin=0", "DELETE FROM mysql.plugin WHERE name = 'clone'"];
         cluster.host("db1").execute(&forget).await;
 
-        let restart = async {
-            wait_for("mysqld exits after the clone", LIMIT * 2, async || {
-                (!db3.is_running(Kind::Mysqld)).then_some(()).ok_or(String::new())
-            })
-            .await;
-            db3.start_if_ended(Kind::Mysqld);
-        };
-        let rejoin = cluster.subcommand("db3", &["rejoin", "--clone", "--from", "db1", "--yes"]);
-        let (output, ()) = tokio::join!(rejoin, restart);
-        output.expect_code(0);
+        let _supervisor = KeptRunning::start(db3);
+        let rejoin = ["rejoin", "--clone", "--from", "db1"];
+        cluster.subcommand("db3", &rejoin).await.expect_code(0);
         at_rest(cluster, "db1").await;
         bed.end().await;
     });
