@@ -110,7 +110,9 @@ fn manually_read_only_primary_stays_so_and_another_can_be_promoted() {
 #[ignore = "needs servers"]
 fn an_until_condition_outlasts_repairs_and_a_failover() {
     run("applier_until", async |sandbox| {
-        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        // The next primary will have no replica.
+        let options = lossless().standalone().set("*", "degrade.allow_times", 1000);
+        let bed = TestBed::start(&sandbox, options).await;
         let (cluster, db1, db3) = (&bed.cluster, bed.cluster.host("db1"), bed.cluster.host("db3"));
         let mistake = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1";
         db1.execute(&["CREATE TABLE app.precious (id INT PRIMARY KEY)"]).await;
