@@ -206,7 +206,7 @@ async fn start_encrypted(sandbox: &Sandbox) -> TestBed {
     let cluster = Cluster::start(sandbox, lossless().standalone()).await;
     let db1 = cluster.host("db1");
     db1.stop(Kind::Mysqld).await;
-    support::mysqld::encrypted(db1.data_directory().parent().unwrap());
+    support::mysqld::add_keyring(&db1.data_directory());
     cluster.start_mysqld("db1").await;
     db1.execute(&["SET PERSIST binlog_encryption = ON"]).await;
     TestBed::of(cluster).await

@@ -258,15 +258,18 @@ impl Drop for Server {
 
 /// Writes a keyring configuration in `folder` and returns the options for binary log encryption.
 pub fn encrypted(folder: &Path) -> Vec<String> {
-    let data = folder.join("data");
+    add_keyring(&folder.join("data"));
+    vec!["--binlog-encryption=ON".to_owned()]
+}
+
+/// Gives the data directory `data` a keyring, whose keys are beside it.
+pub fn add_keyring(data: &Path) {
     let manifest = r#"{"components": "file://component_keyring_file"}"#;
     std::fs::write(data.join("mysqld.my"), manifest).unwrap();
 
-    let keys = folder.join("keys");
+    let keys = data.with_file_name("keys");
     let config = format!(r#"{{"path": "{}", "read_only": false}}"#, keys.display());
     std::fs::write(data.join("component_keyring_file.cnf"), config).unwrap();
-
-    vec!["--binlog-encryption=ON".to_owned()]
 }
 
 /// Copies the data template to `data` in `folder`, and assigns a random `server_uuid`.
