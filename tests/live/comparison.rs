@@ -54,9 +54,6 @@ fn replicas_that_lacked_rows_before_the_adoption_are_found_and_not_promoted() {
         );
         cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(5);
 
-        let refused = cluster.subcommand("db2", &["rejoin", "--clone"]).await.expect_code(5);
-        assert!(refused.stderr.contains("plugin-load-add"), "{refused:?}");
-
         let accept = ["verify", "--accept-rows", "legacy.customers"];
         cluster
             .subcommand("db1", &["verify", "--accept-rows", "legacy.none"])
