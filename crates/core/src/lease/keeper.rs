@@ -232,9 +232,11 @@ impl Keeper {
 
     /// Records that a read has not shown the pending write.
     pub(super) fn mark_unseen(&mut self) {
+        let attempt = self.pending.take();
         // Without a lease, a late claim only leaves a `master` node, which the controller removes.
-        let attempt = self.pending.take().filter(|_| self.confirmed.is_some());
-        self.unseen.extend(attempt);
+        if self.confirmed.is_some() {
+            self.unseen.extend(attempt);
+        }
     }
 
     /// Returns whether an earlier write may have changed the node's version unnoticed.
