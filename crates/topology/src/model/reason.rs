@@ -193,7 +193,7 @@ reasons! {
     Restored = ("restored", 74),
     /// `restore` is working on this server, or has stopped the writes.
     Restoring = ("restoring", 75),
-    /// The primary kept losing its lease. Only the history of 0.4.0 has this code.
+    /// The primary kept losing its lease. No rule gives this reason, but stored history may have it.
     UnstableLease = ("unstable_lease", 76),
 }
 
