@@ -292,7 +292,7 @@ pub(crate) async fn remaining_access(
     );
     // Accounts are read before connections, to catch a login that raced with DROP USER.
     let mut connection = peer::connect(target, server_uuid, limit).await?;
-    let row = connection.row(&sql, limit).await.doing("reading the accounts")?;
+    let row = connection.subqueries(&sql, limit).await.doing("reading the accounts")?;
 
     if let Some(accounts) = row.text("accounts") {
         return Ok(Some(format!("the account {accounts}")));

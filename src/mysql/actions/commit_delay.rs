@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use crate::mysql::connection::outcome::{ControlError, WithOperation};
+use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, literal};
 use crate::store::{self, StateFile};
 
@@ -33,7 +34,7 @@ pub(crate) async fn set(conn: &mut LazyConnection, file: &StateFile<u64>, delay:
          WHERE VARIABLE_NAME = '{VARIABLE}' AND (VARIABLE_SOURCE <> 'DYNAMIC' OR SET_USER <> {})) AS theirs",
         literal(conn.target().user())
     );
-    let row = conn.row(&sql, STATEMENT_TIMEOUT).await.doing(DOING)?;
+    let row = conn.subqueries(&sql, STATEMENT_TIMEOUT).await.doing(DOING)?;
     let current = row.number("delay").unwrap_or(0);
 
     let current_is_ours = current % SIGNATURE_MODULUS == SIGNATURE && !row.is_on("theirs");

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
+use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, literal};
 
 /// Each variable and its relaxed value. Every commit still writes both logs, so a crash of mysqld loses nothing.
@@ -46,7 +47,11 @@ pub(crate) async fn restore(conn: &mut LazyConnection) -> Result<ActionResult, C
             "SELECT @@global.{name} = {value} AND NOT EXISTS (SELECT 1 FROM performance_schema.variables_info \
              WHERE VARIABLE_NAME = '{name}' AND (VARIABLE_SOURCE <> 'DYNAMIC' OR SET_USER <> {user})) AS ours"
         );
-        let relaxed_by_us = conn.row(&sql, STATEMENT_TIMEOUT).await.doing(DOING)?.is_on("ours");
+        let relaxed_by_us = conn
+            .subqueries(&sql, STATEMENT_TIMEOUT)
+            .await
+            .doing(DOING)?
+            .is_on("ours");
         if relaxed_by_us {
             conn.run(&format!("SET GLOBAL {name} = 1"), STATEMENT_TIMEOUT)
                 .await

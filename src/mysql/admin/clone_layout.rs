@@ -46,7 +46,7 @@ pub async fn of_recipient(recipient: &mut Connection) -> Result<RecipientSetting
          OR EXISTS (SELECT 1 FROM performance_schema.keyring_component_status \
          WHERE STATUS_KEY = 'Component_status' AND STATUS_VALUE = 'Active') AS has_keyring";
 
-    let settings = recipient.row(SETTINGS, LIST_TIMEOUT).await?;
+    let settings = recipient.subqueries(SETTINGS, LIST_TIMEOUT).await?;
     let directories = settings.text_or_empty("directories");
     let absolute = directories.split(';').filter(|directory| directory.starts_with('/'));
     Ok(RecipientSettings {

@@ -3,13 +3,16 @@
 use std::time::Duration;
 
 use super::dialect::Version;
-use super::error::{MysqlError, OrEmpty};
+use super::error::{MysqlError, OrEmpty, code};
 use super::row::{Row, first_row, gtid_set};
 use super::{Connection, LazyConnection, STATEMENT_TIMEOUT};
 use mysql_ha_core::model::gtid::GtidSet;
 
 const STATE: &str =
     "SELECT @@server_uuid AS uuid, @@global.super_read_only AS super_read_only, @@global.read_only AS read_only";
+
+/// A subquery that is NULL only in an interrupted statement.
+const COMPLETE: &str = "(SELECT COUNT(*) FROM performance_schema.setup_consumers) AS complete";
 
 /// Which server this is, and who may write to it.
 ///
@@ -72,6 +75,24 @@ pub(crate) trait Queries {
     async fn first_column(&mut self, sql: &str, limit: Duration) -> Result<Vec<String>, MysqlError> {
         let rows = self.query(sql, limit).await?;
         Ok(rows.iter().filter_map(Row::first_text).collect())
+    }
+
+    /// Returns the row of a `SELECT` that has subqueries and no `FROM` clause.
+    ///
+    /// After `KILL QUERY` or a timeout, such a statement can succeed without a warning, with NULL for each subquery
+    /// that had not ended (observed on 9.7). One more subquery at the end proves that the others are complete.
+    async fn subqueries(&mut self, select: &str, limit: Duration) -> Result<Row, MysqlError> {
+        let at = self.address();
+        let row = first_row(self.query(&format!("{select}, {COMPLETE}"), limit).await?, &at)?;
+
+        if row.number("complete").is_none() {
+            return Err(MysqlError::Server {
+                at,
+                code: code::INTERRUPTED,
+                message: "Query execution was interrupted".to_owned(),
+            });
+        }
+        Ok(row)
     }
 
     /// Reads the state. It opens no table, so a fence can rely on it.

@@ -28,7 +28,7 @@ use mysql_ha_core::model::message::Message;
 
 use super::connection::dialect::Flavor;
 use super::connection::error::{MysqlError, code};
-use super::connection::queries::owned;
+use super::connection::queries::{Queries, owned};
 use super::connection::{Connection, LazyConnection, Row, identifier, literal, within};
 use super::replication::channel::{Channels, classify};
 use super::replication::heartbeat_table::WRITER;
@@ -190,7 +190,7 @@ impl Reader {
     ) -> Option<AfterCommit> {
         if with_acks && let Some(previous) = &self.previous {
             let columns = format!("{OWN_GTIDS}, {CONNECTIONS}, {}", previous.plugins.columns());
-            match conn.row(&select_within(limit / 4, &columns), limit).await {
+            match conn.subqueries(&select_within(limit / 4, &columns), limit).await {
                 Ok(row) if previous.replicas.are_confirmed_by(&row) => {
                     return Some(AfterCommit {
                         own_gtids: row.text("executed")?.parse().ok()?,
@@ -387,11 +387,11 @@ impl Reader {
         ]);
 
         let sql = select_within(lock_wait, &columns.join(", "));
-        match connection.row(&sql, limit).await {
+        match connection.subqueries(&sql, limit).await {
             Ok(row) if assumed.has_channels || row.is_on("no_channels") => {
                 Ok((status, Some(Combined { row, assumed })))
             }
-            Err(error) if error.code() == Some(code::QUERY_TIMEOUT) => {
+            Err(error) if matches!(error.code(), Some(code::QUERY_TIMEOUT | code::INTERRUPTED)) => {
                 self.timed_out_at = Some(Instant::now());
                 Ok((replica_status::read(connection, limit).await?, None))
             }
@@ -467,7 +467,7 @@ async fn read_settings(
         log_filters(connection, limit).await?
     };
 
-    let row = connection.row(SETTINGS, limit).await?;
+    let row = connection.subqueries(SETTINGS, limit).await?;
     let plugins = row.text_or_empty("semi_sync");
 
     Ok(Settings {
@@ -592,7 +592,7 @@ async fn read_heartbeat(
         Ok(row) => Ok(Some(HeartbeatTable::of(&row))),
         Err(error) if error.is_missing_table() => Ok(None),
         Err(MysqlError::Server {
-            code: code::QUERY_TIMEOUT | code::LOCK_WAIT_TIMEOUT,
+            code: code::QUERY_TIMEOUT | code::INTERRUPTED | code::LOCK_WAIT_TIMEOUT,
             ..
         }) => Ok(Some(HeartbeatTable { age: None })),
         Err(error) => Err(error),

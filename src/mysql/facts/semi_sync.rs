@@ -6,6 +6,7 @@ use mysql_ha_core::model::facts::{AckCounters, SemiSync, SemiSyncReplica, SemiSy
 
 use crate::mysql::connection::dialect::SemiSync as Generation;
 use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{Connection, Row};
 use crate::mysql::replication::semisync::INFINITE_TIMEOUT;
 
@@ -40,7 +41,9 @@ impl Plugins {
             return Ok(SemiSync::default());
         }
 
-        let row = connection.row(&format!("SELECT {}", self.columns()), limit).await?;
+        let row = connection
+            .subqueries(&format!("SELECT {}", self.columns()), limit)
+            .await?;
         Ok(self.parse(&row))
     }
 

@@ -84,7 +84,7 @@ async fn query(server: &mut Connection, schema: &str, limit: Duration) -> Result
         .await?
         .unwrap_or_default();
 
-    let summary = server.row(SUMMARY, limit).await?;
+    let summary = server.subqueries(SUMMARY, limit).await?;
     let mut filters = server.rows(FILTERS, limit).await?;
     filters.retain(|row| row.text("channel") == managed_name);
 

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::blockers::is_dump_thread;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::outcome::ActionResult;
+use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{LazyConnection, Row, STATEMENT_TIMEOUT, literal};
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{ROUTER_PREFIX, SESSION_ATTRIBUTE};
@@ -161,7 +162,7 @@ fn select_routed(columns: &str, condition: &str) -> String {
 
 /// Fails unless `performance_schema` tracks transactions.
 async fn require_tracking(conn: &mut LazyConnection, limit: Duration) -> Result<(), ListError> {
-    let row = conn.row(IS_TRACKED, limit).await?;
+    let row = conn.subqueries(IS_TRACKED, limit).await?;
     if !row.is_on("tracked") {
         return Err(ListError::NotTracked);
     }

@@ -377,6 +377,44 @@ async fn no_lag_is_hidden_by_a_heartbeat_from_the_future(primary: &Server, repli
     );
 }
 
+/// MySQL can answer an interrupted statement with NULLs, which would read as "off".
+#[tokio::test]
+#[ignore = "needs servers"]
+async fn an_interrupted_reading_fails_instead_of_finding_semi_sync_off() {
+    let server = primary().await;
+    // Printing this set takes long enough for a kill to arrive.
+    let intervals: String = (1..5000).map(|n| format!(":{n}0-{n}5")).collect();
+    let purge = format!("SET GLOBAL gtid_purged = '+11111111-1111-1111-1111-111111111111{intervals}'");
+    assert_eq!(outcome(&mut prober(&server), LONG).await, Outcome::Success);
+    server
+        .root_runs(&[&purge, "SET GLOBAL rpl_semi_sync_source_enabled = ON"])
+        .await;
+
+    let mut complete = 0;
+    let mut killer = Connection::open(&server.root(), LONG).await.unwrap();
+    for round in 0..300 {
+        // Only a repeated reading combines the GTIDs with subqueries.
+        let mut connection = Connection::open(&server.agent(), LONG).await.unwrap();
+        let mut reader = facts::Reader::new("mysql_ha");
+        reader.read(&mut connection, "life", LONG).await.unwrap();
+
+        let kill = format!("KILL QUERY {}", connection.id());
+        let interrupt = async {
+            tokio::time::sleep(Duration::from_millis(round % 5)).await;
+            killer.run(&kill, LONG).await.unwrap();
+        };
+        match tokio::join!(reader.read(&mut connection, "life", LONG), interrupt).0 {
+            Ok(Reading::Facts(facts)) => {
+                assert!(facts.semi_sync.source.is_some_and(|source| source.on), "{round}");
+                complete += 1;
+            }
+            Ok(Reading::Unsupported(why)) => panic!("{why}"),
+            Err(error) => assert_eq!(error.code(), Some(1317), "{error}"),
+        }
+    }
+    assert!(complete > 0);
+}
+
 /// A repeated reading uses a combined statement, and the first one does not.
 #[tokio::test]
 #[ignore = "needs servers"]
