@@ -215,6 +215,7 @@ struct Peer {
 /// The last login, and the conditions at that time.
 struct Attempt {
     result: Result<(), Failure>,
+    epoch: u64,
     topology_version: i32,
     accounts_version: Option<String>,
     login: Login,
@@ -311,7 +312,7 @@ impl Round<'_> {
     }
 
     /// Returns whether to log in to `name` in every round. Only two replicas need recent evidence, and a standby leader
-    /// counts as a replica. Other pairs log in after each change of `topology`, to prepare for the next role change.
+    /// counts as a replica. Other pairs log in once per epoch, to prepare for the next role change.
     fn needs_recent_login(&self, name: &str) -> bool {
         let is_primary = |name: &str| self.topology.record.writer().is_some_and(|writer| writer == name);
         self.published_server(name).is_some() && !is_primary(name) && !is_primary(&self.config.name)
@@ -324,13 +325,11 @@ impl Round<'_> {
         };
 
         let is_new_topology = last.topology_version != self.topology.version;
-        if !is_new_topology && !self.needs_recent_login(name) {
-            return false;
-        }
-
-        let was_denied = matches!(last.result, Err(Failure::Denied(_) | Failure::Unverifiable));
-        if !was_denied {
-            return true;
+        match last.result {
+            // Each member that tries a wrong password brings the account closer to `FAILED_LOGIN_ATTEMPTS`.
+            Ok(()) => return self.needs_recent_login(name) || last.epoch != self.topology.record.epoch,
+            Err(Failure::Refused(_) | Failure::NoAnswer(_)) => return self.needs_recent_login(name) || is_new_topology,
+            Err(Failure::Denied(_) | Failure::Unverifiable) => {}
         }
 
         // Only a change on either side can end a denial.
@@ -366,6 +365,7 @@ impl Round<'_> {
 
         peer.attempt = Some(Attempt {
             result,
+            epoch: self.topology.record.epoch,
             topology_version: self.topology.version,
             accounts_version: peer.source.as_ref().map(|source| source.accounts_version.clone()),
             login: login.clone(),
