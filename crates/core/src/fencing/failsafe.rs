@@ -4,9 +4,8 @@
 //! Below, S is the sync set, k the ack count, T the lease TTL and P the failsafe window. If k members acknowledge a
 //! heartbeat sent at t, their IO threads were running at t. An election needs |S| − k + 1 members with stopped threads,
 //! so at least one voter stopped after t. The primary may therefore write until t + P − drift(P), and a winner waits
-//! until P after its quorum stopped. P comes from `timing::failsafe_window`, and all agents use the value in
-//! `lease` (`failsafe_window_ms`). The model check in `crates/model` shows that each of its fourteen rules
-//! is needed.
+//! until P after its quorum stopped. P comes from [`window`], and all agents use the value in `lease`
+//! (`failsafe_window_ms`). The model check in `crates/model` shows that each of its rules is needed.
 //!
 //! # Race conditions, case by case
 //!
@@ -18,8 +17,9 @@
 //! 4. **`topology` changes while the primary cannot read it.** The winner of a new epoch has waited P. Only the holder
 //!    of `master` changes S or k, in the order of `core::durability::sync_set`, so S contains every
 //!    acknowledging replica even after an ambiguous write. If that write recorded `degraded`, no replica is promoted.
-//! 5. **P shrinks after a configuration change, and the reply is lost.** The holder assumes the smaller P from the
-//!    moment it sends it (`LocalLease::failsafe_window`). **A winner replaces the lease of a still writable primary and
+//! 5. **P changes, and the reply is lost.** The holder assumes a smaller P from the moment it sends it, and a larger
+//!    one only once that is confirmed (`LocalLease::failsafe_window`). A P above T shrinks in two steps
+//!    (`docs/internals/hazards.md#48-shrinking-window`). **A winner replaces the lease of a still writable primary and
 //!    dies.** The next winner reads the new lease, so that keeps the larger P until its holder enables writes
 //!    (`core::roles::election::claim`, [`crate::lease::Renew`]).
 //! 6. **The primary reconnects after its lease expired.** If its session survived, it just renews. Otherwise rule
@@ -66,8 +66,9 @@ use crate::decision::Outcome;
 use crate::model::action::{Action, MysqlKind};
 use crate::model::facts::IoThread;
 use crate::model::gtid::GtidSet;
+use crate::model::records::Lease;
 use crate::model::time::{Moment, milliseconds};
-use crate::model::timers::failsafe::FALSE_ALARM_WINDOW;
+use crate::model::timers::failsafe::{FALSE_ALARM_WINDOW, SLOW_COMMITS_FACTOR};
 use crate::model::timing::failsafe_window;
 use crate::quorum::{self, Lock};
 
@@ -148,7 +149,22 @@ pub(crate) struct ReachabilityChecks {
 }
 
 /// Returns the failsafe window to record in our lease, or zero if the failsafe does not apply.
+///
+/// While commits are slow, the usual window would fence a primary whose replicas are only late.
 pub(crate) fn window(ctx: &Context<'_>) -> Duration {
+    if ctx.view.server.service.commits.is_bad() {
+        usual_window(ctx) * SLOW_COMMITS_FACTOR
+    } else {
+        usual_window(ctx)
+    }
+}
+
+/// Returns the window in `lease` if it is as long as the TTL or longer, which takes slow commits.
+pub(crate) fn long_window(lease: &Lease) -> Option<Duration> {
+    (lease.failsafe_window_ms >= lease.ttl_ms).then(|| Duration::from_millis(lease.failsafe_window_ms))
+}
+
+fn usual_window(ctx: &Context<'_>) -> Duration {
     let config = &ctx.view.config;
     let topology = ctx.view.snapshot.last_topology();
     let has_sync_set = topology.is_some_and(|topology| topology.durability.has_sync_set());
@@ -184,7 +200,7 @@ pub(crate) fn window_end(ctx: &Context<'_>, counted: &[Lock<'_>]) -> Moment {
 
     let window = match ctx.lease_node() {
         Some(lease) if !lease.record.released => Duration::from_millis(lease.record.failsafe_window_ms),
-        None if ctx.lease_was_deleted() => window(ctx),
+        None if ctx.lease_was_deleted() => usual_window(ctx) * SLOW_COMMITS_FACTOR,
         _ => Duration::ZERO,
     };
     if window.is_zero() {

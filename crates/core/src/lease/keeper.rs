@@ -114,6 +114,13 @@ impl Attempt {
     }
 }
 
+/// A shorter failsafe window that the holder already uses, but may not record yet.
+#[derive(Debug, Clone, Copy)]
+struct Shrinking {
+    to_ms: u64,
+    since: Moment,
+}
+
 /// What became of a write whose outcome was unknown.
 pub(super) enum Resolved {
     /// It acquired the lease.
@@ -138,6 +145,7 @@ pub struct Keeper {
     pending: Option<Attempt>,
     /// The unanswered writes since `confirmed` that a read has not shown. At most one of them can still land.
     unseen: Vec<Attempt>,
+    shrinking: Option<Shrinking>,
     events: VecDeque<Event>,
 }
 
@@ -151,6 +159,7 @@ impl Keeper {
             confirmed: None,
             pending: None,
             unseen: Vec::new(),
+            shrinking: None,
             events: VecDeque::new(),
         }
     }
@@ -170,6 +179,9 @@ impl Keeper {
             until = until.min(attempt.until());
             failsafe_window_ms = failsafe_window_ms.min(attempt.record.failsafe_window_ms);
         }
+        if let Some(shrinking) = self.shrinking {
+            failsafe_window_ms = failsafe_window_ms.min(shrinking.to_ms);
+        }
 
         Some(LocalLease {
             epoch: confirmed.record.epoch,
@@ -178,6 +190,29 @@ impl Keeper {
             inherited: false,
             failsafe_window: Duration::from_millis(failsafe_window_ms),
         })
+    }
+
+    /// Returns the failsafe window for a renewal that follows `last`, and lasts at least `ttl`.
+    ///
+    /// The guard may hold a deadline from the last window. If that can be later than the renewal's expiry, the window
+    /// stays on record until it has been unused for its own length (`docs/internals/hazards.md#48-shrinking-window`).
+    pub(super) fn next_window_ms(&mut self, last: &Lease, wanted_ms: u64, ttl: Duration, now: Moment) -> u64 {
+        let last_window = Duration::from_millis(last.failsafe_window_ms);
+        if wanted_ms >= last.failsafe_window_ms || last_window <= ttl {
+            self.shrinking = None;
+            return wanted_ms;
+        }
+
+        let since = self.shrinking.map_or(now, |shrinking| shrinking.since);
+        self.shrinking = Some(Shrinking {
+            to_ms: wanted_ms,
+            since,
+        });
+        if now < since + last_window {
+            last.failsafe_window_ms
+        } else {
+            wanted_ms
+        }
     }
 
     /// Returns whether we hold the lease, or an unanswered write may have acquired it.

@@ -146,7 +146,7 @@ impl Renew {
 
     /// Asks the driver to execute the renewal, provided that we hold the lease in the current session.
     fn send(self, keeper: &mut Keeper, now: Moment) -> Step<Self> {
-        let Some(last) = keeper.confirmed() else {
+        let Some(last) = keeper.confirmed().cloned() else {
             return Step::Done(Renewal::NotHeld);
         };
         if last.session != self.connection.session {
@@ -157,7 +157,7 @@ impl Renew {
         // Count from before the call. Other agents may start their wait before the response arrives.
         let record = Lease {
             sent: keeper.stamp(now),
-            ..self.next_record(&last.record, now)
+            ..self.next_record(keeper, &last.record, now)
         };
         let expected_version = match self.replacing {
             Some(replacement) => replacement.lease_version,
@@ -275,7 +275,7 @@ impl Renew {
     }
 
     /// Returns the record that follows `last`. The caller sets its send time.
-    fn next_record(&self, last: &Lease, now: Moment) -> Lease {
+    fn next_record(&self, keeper: &mut Keeper, last: &Lease, now: Moment) -> Lease {
         // The granted timeout can change with `session_timeout` or the ensemble's limits.
         let granted = self.connection.granted;
         let ttl = match &self.pause {
@@ -288,7 +288,7 @@ impl Renew {
 
         let failsafe_window_ms = match self.failsafe_window.map(milliseconds) {
             None => last.failsafe_window_ms,
-            Some(wanted) if last.writes_enabled => wanted,
+            Some(wanted) if last.writes_enabled => keeper.next_window_ms(last, wanted, granted, now),
             // The previous holder may still be in failsafe mode, and our successor must wait for that too.
             Some(wanted) => wanted.max(last.failsafe_window_ms),
         };

@@ -208,6 +208,36 @@ fn unanswered_claim_is_resolved_only_by_a_conclusive_read() {
     }
 }
 
+/// See `docs/internals/hazards.md#48-shrinking-window`.
+#[test]
+fn a_window_above_the_ttl_stays_on_record_until_it_has_been_unused_for_its_length() {
+    let mut keeper = new_keeper();
+    let (claim, _) = expect_write(commit(&mut keeper, lease(), at(0)));
+    expect_done(claim.on_write(&mut keeper, applied(), at(10)));
+
+    // In seconds: the time, and the window that is wanted, recorded, used before the reply and used after it.
+    for (now, wanted, recorded, used_before, used_after) in [
+        (1, 12, 12, 4, 12),
+        (2, 6, 12, 6, 6),
+        (3, 12, 12, 12, 12),
+        (4, 6, 12, 6, 6),
+        (15, 6, 12, 6, 6),
+        (16, 6, 6, 6, 6),
+    ] {
+        let wanted = Wanted {
+            failsafe_window: Some(Duration::from_secs(wanted)),
+            ..Wanted::default()
+        };
+        let step = Renew::start(&mut keeper, CONNECTION, wanted, GtidSet::new(), None, at(now * 1000));
+        let (renewal, node) = expect_write(step);
+        assert_eq!(node.record.unwrap().failsafe_window_ms, recorded * 1000, "{now}");
+        assert_eq!(keeper.lease().unwrap().failsafe_window.as_secs(), used_before, "{now}");
+
+        expect_done(renewal.on_write(&mut keeper, applied(), at(now * 1000 + 10)));
+        assert_eq!(keeper.lease().unwrap().failsafe_window.as_secs(), used_after, "{now}");
+    }
+}
+
 #[test]
 fn failsafe_window_shrinks_only_after_writes_are_enabled() {
     for (writes_enabled, expected_ms) in [(false, 4_000), (true, 1_000)] {

@@ -24,6 +24,13 @@ pub mod fencing {
 pub(crate) mod failsafe {
     use std::time::Duration;
 
+    /// While commits are slow, the failsafe window is this many times as long. With the defaults, it then outlasts
+    /// TCP's fourth retransmission, which comes after 3 s.
+    pub(crate) const SLOW_COMMITS_FACTOR: u32 = 2;
+
+    /// A primary with such a window that keeps writing is not replaced for this many windows after its lease.
+    pub(crate) const WINDOWS_WITHOUT_LEASE: u32 = 4;
+
     /// Connection timeout for a reachability check. It allows a round trip on any network fit for replication.
     pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 

@@ -66,7 +66,7 @@ pub(crate) fn own_lease(ctx: &Context<'_>, epoch: u64, writes_enabled: bool) -> 
         epoch,
         sequence: 0,
         ttl_ms: milliseconds(session_timeout),
-        failsafe_window_ms: milliseconds(failsafe::window(ctx)),
+        failsafe_window_ms: failsafe::window_for_claim(ctx),
         overdue_ms: overdue_ms(&ctx.view.config),
         writes_enabled,
         watermark: facts.executed.clone(),
@@ -90,11 +90,7 @@ pub(crate) fn write_lease(ctx: &Context<'_>, lease: Lease) -> Op {
 /// Returns the lease for a claim. If no wait is needed it already records `writes_enabled`, which saves a renewal.
 pub(crate) fn claim_lease(ctx: &Context<'_>, epoch: u64, wait_until: Moment) -> Option<Lease> {
     let writes_enabled = ctx.now >= wait_until;
-    let lease = own_lease(ctx, epoch, writes_enabled)?;
-    Some(Lease {
-        failsafe_window_ms: failsafe::window_for_claim(ctx),
-        ..lease
-    })
+    own_lease(ctx, epoch, writes_enabled)
 }
 
 /// Returns the transaction that gives up the primary role, or `None` if our `master` or the lease to release is

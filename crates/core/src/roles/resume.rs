@@ -3,7 +3,7 @@
 use crate::context::Context;
 use crate::decision::Outcome;
 use crate::eligibility::policy;
-use crate::fencing::{containment, failsafe};
+use crate::fencing::containment;
 use crate::local_state::LocalState;
 use crate::model::action::{Op, Path, Purpose, Record};
 use crate::model::reason::Reason;
@@ -40,7 +40,6 @@ pub(crate) fn after_outage(ctx: &Context<'_>, local: &LocalState) -> Option<Outc
 
     let renewed = Lease {
         ttl_ms: milliseconds(session_timeout),
-        failsafe_window_ms: milliseconds(failsafe::window(ctx)),
         // The next renewal records a pause again, if it has not expired.
         paused: None,
         ..next_lease(ctx)?

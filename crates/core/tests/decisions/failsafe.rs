@@ -1135,3 +1135,50 @@ fn a_greeting_is_required_once_a_connected_agent_misses_a_renewal() {
         "the primary's agent may still be reconnecting"
     );
 }
+
+/// Records the window that slow commits give.
+fn with_long_window(world: World) -> World {
+    world.with(|w| w.lease().failsafe_window_ms = 10_000)
+}
+
+#[test]
+fn slow_commits_double_the_window() {
+    let mut world = with_failsafe(primary());
+    let usual = world.step().failsafe_window.unwrap();
+    assert!(!usual.is_zero());
+
+    for (took, expected) in [(ms(600), usual * 2), (ms(5), usual)] {
+        for _ in 0..25 {
+            world.view.server.service.record_commit(took, Duration::ZERO);
+        }
+        assert_eq!(world.step().failsafe_window, Some(expected));
+    }
+}
+
+#[test]
+fn a_long_window_rules_out_an_early_stop() {
+    assert_eq!(unrenewed(ms(6000)).step().rule, Rule::ProbePrimary);
+    assert_eq!(with_long_window(unrenewed(ms(6000))).step().rule, Rule::SteadyReplica);
+}
+
+#[test]
+fn a_primary_with_a_long_window_is_replaced_once_it_is_silent_or_long_without_a_lease() {
+    for (without_lease, silent_for, expected) in [
+        (39_000, 9_000, Rule::AwaitRenewal),
+        (39_000, 11_000, Rule::ClearPrimary),
+        (41_000, 9_000, Rule::ClearPrimary),
+    ] {
+        let mut world = with_long_window(cut_off()).with(|w| {
+            w.topology().primary = Some("db1".into());
+            w.view.snapshot.session = Session::Connected {
+                since: NOW - T * 6,
+                granted: T,
+                id: 2,
+            };
+            first_seen(w, NOW - T - ms(without_lease));
+            grew(w, NOW - ms(silent_for));
+            w.publishes_stance("db3", Stance::ReadyToVote);
+        });
+        assert_eq!(world.step().rule, expected, "{without_lease}, {silent_for}");
+    }
+}

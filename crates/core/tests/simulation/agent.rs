@@ -373,6 +373,11 @@ impl World {
 
     fn start_probe(&mut self, i: usize, now: Moment) {
         let (agent, server) = (&mut self.agents[i], &mut self.servers[i]);
+        if self.plan.slow_commits {
+            // Near the thresholds, so that the verdict comes and goes.
+            let is_slow = self.faults && self.more.percent(12);
+            agent.server.service.commits.record(is_slow);
+        }
         let decision = agent.decision.as_ref().filter(|decision| decision.heartbeat_write);
         if let Some(decision) = decision
             && server.accepts()

@@ -205,6 +205,12 @@ fn hosts_lose_what_was_not_synced() {
     run_all(FaultScenario::Power, SAMPLE);
 }
 
+/// See `docs/internals/protocol.md#slow-commits`.
+#[test]
+fn invariants_hold_while_the_failsafe_window_changes() {
+    run_all(FaultScenario::SlowCommits, SAMPLE);
+}
+
 /// Some members are non-sync or cascade, and their settings change at run time (`docs/guides/non-sync-replicas.md`).
 /// Every cascade ends up on its source.
 #[test]

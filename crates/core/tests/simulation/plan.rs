@@ -41,6 +41,8 @@ pub(crate) struct Plan {
     pub(crate) absences: bool,
     /// Clients also commit transactions that take up to seconds to write, transfer and apply.
     pub(crate) large_transactions: bool,
+    /// Each agent finds the commits slow now and then, which changes its failsafe window.
+    pub(crate) slow_commits: bool,
     /// Every server's initial speeds.
     pub(crate) speeds: Speeds,
     /// Every host's initial `hooks.pre_promote`.
@@ -92,6 +94,7 @@ impl Plan {
             accounts: Accounts::Shared,
             absences: false,
             large_transactions: false,
+            slow_commits: false,
             speeds: Speeds::FAST,
             hook: None,
             service_unit: false,
@@ -179,6 +182,7 @@ impl Plan {
             accounts,
             absences,
             large_transactions: rng.percent(35),
+            slow_commits: false,
             speeds: Speeds::random(rng),
             hook: rng.percent(15).then(|| Hook {
                 takes: rng.between(10, 1_500),

@@ -43,6 +43,8 @@ pub(crate) enum FaultScenario {
     Zones,
     /// Like `Mixed`, plus power failures that lose unsynced data.
     Power,
+    /// Like `Mixed`, with a failsafe window that grows and shrinks.
+    SlowCommits,
     /// Like [`FaultScenario::Mixed`], plus long outages of hosts or agents.
     Absent,
     /// Like `Mixed` or `Absent`, with non-sync and cascading replicas.
@@ -120,6 +122,10 @@ impl World {
             FaultScenario::Mixed => Plan::mixed(&mut more),
             FaultScenario::Zones => Plan::zones(&mut more),
             FaultScenario::Power | FaultScenario::Sites => Plan::lossless(&mut more),
+            FaultScenario::SlowCommits => Plan {
+                slow_commits: true,
+                ..Plan::lossless(&mut more)
+            },
             FaultScenario::Absent => Plan::absences(&mut more),
             FaultScenario::NonSync => Plan::non_sync(&mut more),
             FaultScenario::Maintenance if more.percent(30) => Plan::absences(&mut more),

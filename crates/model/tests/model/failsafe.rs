@@ -72,7 +72,8 @@
 //! - A healthy primary's replicas must not stop early: `renew_interval + 3 × op_timeout + drift(T) ≤ T − P`. The
 //!   defaults give P ≤ 4 − 2.28 = 1.72 s.
 //! - P ≤ T, so that a primary without ZooKeeper and replicas is read-only within the session timeout
-//!   ([`without_ensemble_and_replicas_it_is_read_only_within_the_ttl`]).
+//!   ([`without_ensemble_and_replicas_it_is_read_only_within_the_ttl`]). Only slow commits make it longer
+//!   (`window.rs`).
 //! - All agents must use the same P, so `lease` records it.
 //!
 //! The agents use `model::timing::failsafe_window` (2.86 s by default), which also allows a full timeout for reading the

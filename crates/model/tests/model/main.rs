@@ -8,6 +8,7 @@
 //! - `each_rule.rs`: searches with one rule disabled. `--nocapture` prints the counterexamples.
 //! - `unmanaged.rs`: a fourth, unmanaged semi-sync replica.
 //! - `failsafe.rs`: the failsafe and the conditions under which it is safe.
+//! - `window.rs`: a failsafe window that grows and shrinks, in a separate model.
 //! - `stuck_thread.rs`: a member that leaves the sync set while its disk is full, in a separate model.
 //! - `containment.rs`: a primary whose commits block read-only, in a separate model without time.
 //! - `bypass.rs`: a primary whose commits do not wait for acknowledgements, in a separate model without time.
@@ -72,4 +73,5 @@ mod takeover;
 mod time;
 mod unmanaged;
 mod whole;
+mod window;
 mod world;

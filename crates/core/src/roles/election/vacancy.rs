@@ -8,7 +8,7 @@ use crate::context::Context;
 use crate::decision::Outcome;
 use crate::durability::history;
 use crate::eligibility::{candidates, no_ops, non_sync, policy, problems};
-use crate::fencing::failsafe::{Growth, Receiver};
+use crate::fencing::failsafe::{self, Growth, Receiver};
 use crate::local_state::LocalState;
 use crate::message::{describe_errant, incident};
 use crate::model::action::{MysqlKind, Op, Path, Purpose, Record};
@@ -20,6 +20,7 @@ use crate::model::server::Health;
 use crate::model::timers::election::{
     CALLS_UNDER_FAILSAFE, CALLS_WITH_MASTER, CALLS_WITHOUT_MASTER, WRITING_FOR_HEARTBEATS,
 };
+use crate::model::timers::failsafe::WINDOWS_WITHOUT_LEASE;
 use crate::model::voting::VotingRules;
 use crate::quorum;
 use crate::readiness;
@@ -62,6 +63,9 @@ fn had_time_to_renew(ctx: &Context<'_>, receiver: &Receiver, calls: u32) -> bool
     let Some((connected_at, _)) = ctx.connected() else {
         return false;
     };
+    if is_writing_slowly(ctx, &receiver.growth) {
+        return false;
+    }
 
     let reachable_since = match receiver.primary_returned {
         Some(returned_at) => returned_at.max(connected_at),
@@ -79,6 +83,18 @@ fn had_time_to_renew(ctx: &Context<'_>, receiver: &Receiver, calls: u32) -> bool
     }
 
     fell_silent_early(ctx, &receiver.growth)
+}
+
+/// Returns whether a primary with slow commits keeps writing, and has not been without a lease for long. The same
+/// lost packets probably delay its renewals, and would make a failover take longer than the wait for one.
+fn is_writing_slowly(ctx: &Context<'_>, growth: &Growth) -> bool {
+    let Some(window) = ctx.lease_node().and_then(|lease| failsafe::long_window(&lease.record)) else {
+        return false;
+    };
+
+    let is_writing = growth.grew().is_some_and(|at| ctx.now.since(at) <= window);
+    let is_overdue = ctx.now >= ctx.lease_over_at() + window * WINDOWS_WITHOUT_LEASE;
+    is_writing && !is_overdue && policy::manual_promotion(ctx).is_none()
 }
 
 fn lease_has_failsafe(ctx: &Context<'_>) -> bool {

@@ -9,7 +9,7 @@ use super::state::Replica;
 use crate::context::Context;
 use crate::decision::Outcome;
 use crate::eligibility::policy::{self, Epochs};
-use crate::fencing::failsafe::{ReachabilityChecks, Receiver};
+use crate::fencing::failsafe::{self, ReachabilityChecks, Receiver};
 use crate::local_state::LocalState;
 use crate::model::action::{MysqlAction, MysqlKind, Tries};
 use crate::model::facts::IoThread;
@@ -325,6 +325,11 @@ fn ageing_lease<'a>(ctx: &Context<'a>, epochs: &Epochs) -> Option<&'a Versioned<
     let is_current = record.name == master.name && record.epoch == epoch && master.epoch == epoch;
     let failsafe_applies = !record.released && record.paused.is_none() && record.failsafe_window_ms > 0;
     if !is_current || !failsafe_applies {
+        return None;
+    }
+
+    // Slow commits suggest lost packets. A check would then often fail, and the next login would take seconds.
+    if failsafe::long_window(record).is_some() {
         return None;
     }
 
