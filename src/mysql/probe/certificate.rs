@@ -21,6 +21,7 @@ use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
 use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{LazyConnection, Row};
 use mysql_ha_core::model::message::Message;
 
@@ -89,7 +90,7 @@ pub(crate) struct Loaded {
 impl Loaded {
     /// Asks mysqld which certificate it has loaded. Returns `None` if TLS is off or the query fails.
     pub(crate) async fn read(conn: &mut LazyConnection, limit: Duration) -> Option<Self> {
-        let row = conn.row(SQL, limit).await.ok()?;
+        let row = conn.subqueries(SQL, limit).await.ok()?;
         let own = Validity {
             not_before: row.number("not_before").unwrap_or(0).cast_signed(),
             not_after: row.number("not_after")?.cast_signed(),
