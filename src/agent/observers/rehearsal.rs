@@ -325,11 +325,17 @@ impl Round<'_> {
         };
 
         let is_new_topology = last.topology_version != self.topology.version;
-        match last.result {
-            // Each member that tries a wrong password brings the account closer to `FAILED_LOGIN_ATTEMPTS`.
-            Ok(()) => return self.needs_recent_login(name) || last.epoch != self.topology.record.epoch,
-            Err(Failure::Refused(_) | Failure::NoAnswer(_)) => return self.needs_recent_login(name) || is_new_topology,
-            Err(Failure::Denied(_) | Failure::Unverifiable) => {}
+        if last.result.is_ok() {
+            // After a change of the password, each further login counts towards `FAILED_LOGIN_ATTEMPTS`.
+            return self.needs_recent_login(name) || last.epoch != self.topology.record.epoch;
+        }
+        if !is_new_topology && !self.needs_recent_login(name) {
+            return false;
+        }
+
+        let was_denied = matches!(last.result, Err(Failure::Denied(_) | Failure::Unverifiable));
+        if !was_denied {
+            return true;
         }
 
         // Only a change on either side can end a denial.
