@@ -1,6 +1,6 @@
 //! Runs `mysql-ha-agent route` next to the test, as on an application host.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use mysql_async::{Conn, OptsBuilder};
 use serde_json::{Value, json};
@@ -30,7 +30,12 @@ impl Cluster {
     }
 
     /// Like [`Self::start_router`]. `config` has further top-level sections.
-    pub fn start_router_with(&self, settings: Value, mut config: Value) -> Router {
+    pub fn start_router_with(&self, settings: Value, config: Value) -> Router {
+        self.start_router_under(&[], settings, config)
+    }
+
+    /// Like [`Self::start_router_with`]. `limits` are options of `prlimit`.
+    pub fn start_router_under(&self, limits: &[&str], settings: Value, mut config: Value) -> Router {
         let port = free();
         let http = free();
         let name = format!("router-{port}");
@@ -55,8 +60,9 @@ impl Cluster {
         let file = self.sandbox.folder().join(format!("{name}.yaml"));
         std::fs::write(&file, config.to_string()).expect("the router's configuration can be written");
 
-        let args = ["route", "--config", &file.display().to_string()];
-        let program = self.start_program(&name, &binary(), &args);
+        let [binary, file] = [binary(), file].map(|path| path.display().to_string());
+        let args = [limits, &["--", &binary, "route", "--config", &file]].concat();
+        let program = self.start_program(&name, Path::new("prlimit"), &args);
         Router {
             program,
             port,

@@ -44,6 +44,7 @@ fn data_sources_follow_the_topology() {
         router::passes_tls_through(&manual).await;
         router::idle_connections_use_little_memory(&manual).await;
         router::reports_why_it_cannot_forward(&manual).await;
+        router::refuses_clients_before_it_runs_out_of_files(&manual).await;
         router::exposes_status_and_metrics(&manual).await;
         router::sends_the_client_address_to_servers(&manual).await;
         router::python_example_follows_the_primary(&manual).await;

@@ -302,6 +302,26 @@ pub(crate) async fn idle_connections_use_little_memory(manual: &ManualTopology) 
     );
 }
 
+/// With fewer file descriptors than `route.max_connections` needs, the surplus clients are refused and do not hang.
+pub(crate) async fn refuses_clients_before_it_runs_out_of_files(manual: &ManualTopology) {
+    let router = manual
+        .cluster
+        .start_router_under(&["--nofile=100"], json!({}), json!({}));
+    let mut accepted = vec![forwards_to(&router, "db1").await];
+    let mut refused = 0;
+    for _ in 0..100 {
+        match tokio::time::timeout(LIMIT, router.writes()).await.expect("an answer") {
+            Ok(conn) => accepted.push(conn),
+            Err(Error::Server(error)) if error.code == 1040 => refused += 1,
+            Err(other) => panic!("{other}"),
+        }
+    }
+
+    assert!(refused > 50 && accepted.len() > 10, "{refused}");
+    assert_eq!(name(&mut accepted[0]).await.unwrap(), "db1");
+    assert!(router.log().contains("the open file limit is 100"));
+}
+
 /// A refused client gets a MySQL error instead of the greeting.
 pub(crate) async fn reports_why_it_cannot_forward(manual: &ManualTopology) {
     let router = manual
