@@ -1,6 +1,6 @@
 //! Tests partial and one-way network failures.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use support::test_bed::{LIMIT, TestBed, epoch, lossless, nothing_happened, renewed};
 use support::{Direction, Kind, run, wait_for};
@@ -51,6 +51,50 @@ fn zookeeper_intermittent() {
             renewed(&bed.cluster, 1).await;
         }
         nothing_happened(bed, before).await;
+    });
+}
+
+/// See `docs/internals/protocol.md#slow-commits`.
+#[test]
+#[ignore = "needs root"]
+fn a_slow_primary_outlasts_a_stall_and_is_replaced_when_its_host_dies() {
+    run("slow_primary", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, lossless().standalone().default_timing()).await;
+        let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
+        let before = epoch(cluster).await;
+
+        db1.execute(&["SET GLOBAL binlog_group_commit_sync_delay = 500000"])
+            .await;
+        wait_for("the window is long", LIMIT, async || {
+            match cluster.tree.get("lease").await? {
+                Some(lease) if lease["proof_ms"] == 5720 => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+        .await;
+
+        // The lease expires. Then no replica acknowledges for longer than the usual window allows.
+        cluster.cut_zookeeper("db1");
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        let replicas = ["db2", "db3"].map(|name| cluster.host(name));
+        replicas.iter().for_each(|host| host.pause(Kind::Mysqld));
+        tokio::time::sleep(Duration::from_millis(2300)).await;
+        replicas.iter().for_each(|host| host.resume_all());
+        cluster.heal("db1");
+        renewed(cluster, 3).await;
+        assert_eq!(epoch(cluster).await, before);
+        assert!(
+            !std::fs::read_to_string(db1.log(Kind::Agent))
+                .unwrap()
+                .contains("fencing:")
+        );
+
+        cluster.kill_host("db1");
+        let died = Instant::now();
+        bed.failed_over_from("db1").await;
+        println!("replaced after {:.1?}", died.elapsed());
+        bed.end().await;
     });
 }
 

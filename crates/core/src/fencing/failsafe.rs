@@ -153,7 +153,7 @@ pub(crate) struct ReachabilityChecks {
 /// While commits are slow, the usual window would fence a primary whose replicas are only late.
 pub(crate) fn window(ctx: &Context<'_>) -> Duration {
     if ctx.view.server.service.commits.is_bad() {
-        usual_window(ctx) * SLOW_COMMITS_FACTOR
+        longest_window(ctx)
     } else {
         usual_window(ctx)
     }
@@ -162,6 +162,10 @@ pub(crate) fn window(ctx: &Context<'_>) -> Duration {
 /// Returns the window in `lease` if it is as long as the TTL or longer, which takes slow commits.
 pub(crate) fn long_window(lease: &Lease) -> Option<Duration> {
     (lease.failsafe_window_ms >= lease.ttl_ms).then(|| Duration::from_millis(lease.failsafe_window_ms))
+}
+
+fn longest_window(ctx: &Context<'_>) -> Duration {
+    usual_window(ctx) * SLOW_COMMITS_FACTOR
 }
 
 fn usual_window(ctx: &Context<'_>) -> Duration {
@@ -189,6 +193,7 @@ pub(crate) fn window_for_claim(ctx: &Context<'_>) -> u64 {
     let own_window_ms = milliseconds(window(ctx));
     match ctx.lease_node() {
         Some(old_lease) if !old_lease.record.released => own_window_ms.max(old_lease.record.failsafe_window_ms),
+        None if ctx.lease_was_deleted() => milliseconds(longest_window(ctx)),
         _ => own_window_ms,
     }
 }
@@ -200,7 +205,7 @@ pub(crate) fn window_end(ctx: &Context<'_>, counted: &[Lock<'_>]) -> Moment {
 
     let window = match ctx.lease_node() {
         Some(lease) if !lease.record.released => Duration::from_millis(lease.record.failsafe_window_ms),
-        None if ctx.lease_was_deleted() => usual_window(ctx) * SLOW_COMMITS_FACTOR,
+        None if ctx.lease_was_deleted() => longest_window(ctx),
         _ => Duration::ZERO,
     };
     if window.is_zero() {

@@ -175,6 +175,11 @@ fn complete_lease_write(ops: &mut [Op], keeper: &Keeper, now: Moment) -> Option<
                     if lease.epoch == last.record.epoch {
                         lease.watermark = lease.watermark.union(&last.record.watermark);
                     }
+
+                    // Only a renewal may shrink such a window (`Keeper::next_window_ms`).
+                    if last.record.failsafe_window_ms > last.record.ttl_ms {
+                        lease.failsafe_window_ms = lease.failsafe_window_ms.max(last.record.failsafe_window_ms);
+                    }
                 }
 
                 lease.sent = keeper.stamp(now);

@@ -46,7 +46,8 @@ pub(crate) fn lease_length(session_timeout: Duration) -> Duration {
 ///
 /// A healthy primary must get its next acknowledgement before fencing starts. That needs one interval, the probe and
 /// heartbeat timeouts, the fencing budget and drift. Up to a third is added, within half the TTL, to tolerate one slow
-/// heartbeat. The TTL cap ensures that a fully isolated server is read-only within the session timeout.
+/// heartbeat. The TTL cap ensures that a fully isolated server is read-only within the session timeout, unless its
+/// commits have been slow ([`crate::fencing::failsafe`]).
 #[must_use]
 pub fn failsafe_window(
     session_timeout: Duration,

@@ -1180,5 +1180,9 @@ fn a_primary_with_a_long_window_is_replaced_once_it_is_silent_or_long_without_a_
             w.publishes_stance("db3", Stance::ReadyToVote);
         });
         assert_eq!(world.step().rule, expected, "{without_lease}, {silent_for}");
+
+        // The transactions may now come from another voter.
+        world.topology().primary = None;
+        assert_ne!(world.step().rule, Rule::AwaitRenewal);
     }
 }

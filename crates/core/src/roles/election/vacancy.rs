@@ -12,11 +12,13 @@ use crate::fencing::failsafe::{self, Growth, Receiver};
 use crate::local_state::LocalState;
 use crate::message::{describe_errant, incident};
 use crate::model::action::{MysqlKind, Op, Path, Purpose, Record};
+use crate::model::duration::lasting;
 use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Durability, Role, Stance};
 use crate::model::server::Health;
+use crate::model::time::Moment;
 use crate::model::timers::election::{
     CALLS_UNDER_FAILSAFE, CALLS_WITH_MASTER, CALLS_WITHOUT_MASTER, WRITING_FOR_HEARTBEATS,
 };
@@ -63,7 +65,7 @@ fn had_time_to_renew(ctx: &Context<'_>, receiver: &Receiver, calls: u32) -> bool
     let Some((connected_at, _)) = ctx.connected() else {
         return false;
     };
-    if is_writing_slowly(ctx, &receiver.growth) {
+    if slow_primary_grace(ctx, &receiver.growth).is_some() {
         return false;
     }
 
@@ -85,16 +87,16 @@ fn had_time_to_renew(ctx: &Context<'_>, receiver: &Receiver, calls: u32) -> bool
     fell_silent_early(ctx, &receiver.growth)
 }
 
-/// Returns whether a primary with slow commits keeps writing, and has not been without a lease for long. The same
-/// lost packets probably delay its renewals, and would make a failover take longer than the wait for one.
-fn is_writing_slowly(ctx: &Context<'_>, growth: &Growth) -> bool {
-    let Some(window) = ctx.lease_node().and_then(|lease| failsafe::long_window(&lease.record)) else {
-        return false;
-    };
+/// Returns until when a primary with slow commits is left alone, if it keeps writing. The same lost packets probably
+/// delay its renewals, and would make a failover take longer than the wait for one.
+fn slow_primary_grace(ctx: &Context<'_>, growth: &Growth) -> Option<Moment> {
+    // Without a published primary, the election has begun, and new transactions may come from a fetch.
+    ctx.topology()?.record.primary.as_ref()?;
+    let lease = &ctx.lease_node()?.record;
+    let end = ctx.lease_over_at() + failsafe::long_window(lease)? * WINDOWS_WITHOUT_LEASE;
 
-    let is_writing = growth.grew().is_some_and(|at| ctx.now.since(at) <= window);
-    let is_overdue = ctx.now >= ctx.lease_over_at() + window * WINDOWS_WITHOUT_LEASE;
-    is_writing && !is_overdue && policy::manual_promotion(ctx).is_none()
+    let is_writing = ctx.now.since(growth.grew()?) <= Duration::from_millis(lease.ttl_ms);
+    (is_writing && ctx.now < end && policy::manual_promotion(ctx).is_none()).then_some(end)
 }
 
 fn lease_has_failsafe(ctx: &Context<'_>) -> bool {
@@ -147,6 +149,12 @@ pub(crate) fn await_renewal(ctx: &Context<'_>, receiver: &Receiver) -> Option<Ou
     let is_released = ctx.lease_node().is_some_and(|lease| lease.record.released);
     if is_released || takeover::is_deposed(ctx) || had_time_to_renew(ctx, receiver, CALLS_WITHOUT_MASTER) {
         return None;
+    }
+
+    if let Some(end) = slow_primary_grace(ctx, &receiver.growth) {
+        let left = lasting(end.until(ctx.now));
+        let text = format!("the primary's commits are slow, but still arrive; waiting for its lease {left}");
+        return Some(wait(Reason::Settling, text));
     }
 
     let text = "ZooKeeper or the primary has just become reachable; giving the primary time to renew its lease";
