@@ -7,6 +7,9 @@ use std::time::Duration;
 /// A commit that takes longer is slow. This allows for a replica on another continent.
 pub(crate) const SLOW_COMMIT: Duration = Duration::from_millis(300);
 
+/// A commit that takes longer counts twice. No heartbeat is sent meanwhile, so four of them would take too long.
+const STALLED_COMMIT: Duration = Duration::from_secs(3);
+
 /// The recent logins and commits of the local server.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Service {
@@ -22,6 +25,9 @@ impl Service {
     /// Records how long a heartbeat took. It can wait for flow control's `delay` twice, behind an earlier group.
     pub fn record_commit(&mut self, took: Duration, delay: Duration) {
         self.commits.record(took > SLOW_COMMIT + delay * 2);
+        if took > STALLED_COMMIT + delay * 2 {
+            self.commits.record(true);
+        }
     }
 }
 
@@ -84,6 +90,15 @@ mod tests {
     #[test]
     fn a_fault_that_comes_and_goes_is_reported_until_it_ends() {
         assert_eq!(verdicts("x.x.x.x...x...x.......x"), "......xxxxxxxxxxxxxx...");
+    }
+
+    #[test]
+    fn the_second_stalled_commit_is_reported() {
+        let mut service = Service::default();
+        for expected in [false, true] {
+            service.record_commit(Duration::from_secs(6), Duration::ZERO);
+            assert_eq!(service.commits.is_bad(), expected);
+        }
     }
 
     #[test]
