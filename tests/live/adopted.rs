@@ -97,6 +97,9 @@ fn a_ring_is_reported_until_it_is_stopped() {
         })
         .await;
 
+        let refused = cluster.subcommand("db3", &["promote", "db2", "--timeout", "2s"]).await;
+        assert!(refused.stderr.contains("forms a ring"), "{}", refused.stderr);
+
         db1.execute(&["STOP REPLICA"]).await;
         at_rest(cluster, "db1").await;
         assert_eq!(bed.end().await.1.first_error(), None);
