@@ -61,7 +61,8 @@ fn a_slow_primary_outlasts_a_stall_and_is_replaced_when_its_host_dies() {
     run("slow_primary", async |sandbox| {
         sandbox.require_namespaces();
         let bed = TestBed::start(&sandbox, lossless().standalone().default_timing()).await;
-        let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
+        let cluster = &bed.cluster;
+        let db1 = cluster.host("db1");
         let before = epoch(cluster).await;
 
         db1.execute(&["SET GLOBAL binlog_group_commit_sync_delay = 500000"])

@@ -159,7 +159,7 @@ pub(crate) fn window(ctx: &Context<'_>) -> Duration {
     }
 }
 
-/// Returns the window in `lease` if it is as long as the TTL or longer, which takes slow commits.
+/// Returns the window in `lease` if it is at least the TTL. With the default timing, that means that commits are slow.
 pub(crate) fn long_window(lease: &Lease) -> Option<Duration> {
     (lease.failsafe_window_ms >= lease.ttl_ms).then(|| Duration::from_millis(lease.failsafe_window_ms))
 }

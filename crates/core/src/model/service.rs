@@ -7,7 +7,8 @@ use std::time::Duration;
 /// A commit that takes longer is slow. This allows for a replica on another continent.
 pub(crate) const SLOW_COMMIT: Duration = Duration::from_millis(300);
 
-/// A commit that takes longer counts twice. No heartbeat is sent meanwhile, so four of them would take too long.
+/// A commit that takes longer counts as two bad samples. Only one heartbeat runs at a time, so a report would otherwise
+/// need four such commits.
 const STALLED_COMMIT: Duration = Duration::from_secs(3);
 
 /// The recent logins and commits of the local server.

@@ -28,7 +28,7 @@ pub(crate) mod failsafe {
     /// TCP's fourth retransmission, which comes after 3 s.
     pub(crate) const SLOW_COMMITS_FACTOR: u32 = 2;
 
-    /// A primary with such a window that keeps writing is not replaced for this many windows after its lease.
+    /// For how many windows after its lease has expired a slow primary keeps its role, provided that it still writes.
     pub(crate) const WINDOWS_WITHOUT_LEASE: u32 = 4;
 
     /// Connection timeout for a reachability check. It allows a round trip on any network fit for replication.

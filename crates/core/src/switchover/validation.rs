@@ -348,8 +348,8 @@ pub fn obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, overrides: Ove
         return Some(obstacle);
     }
 
-    // Its applier would receive the target's commits while semi-sync is still on, and wait for good. A new primary's
-    // record can show its old channel for a moment.
+    // In a ring, the old primary would apply the target's commits with source-side semi-sync still on, and stall.
+    // This is transient, because a new primary's record can show its old channel for a moment.
     if let Some(primary) = topology.writer()
         && let Some(why) = findings::replication_ring(&ctx.view.snapshot, primary)
     {
