@@ -261,6 +261,7 @@ fn start_fencer(
 ) -> JoinHandle<()> {
     let mut fence = mysqld::fence(&ctx.config, ctx.mysqld.clone());
     fence.retarget(&ctx.target);
+    fence.share_proofs(mysqld::shared_proof(&ctx.config, &ctx.shared.config.borrow().boot_id));
 
     let fencer = Fencer {
         shared: ctx.shared.clone(),

@@ -27,7 +27,7 @@ use crate::os::runtime::memory;
 use crate::os::systemd::notify::{self, Notifier};
 use crate::store::{self, ExitRecord};
 use mysql_ha_core::fencing::containment::IfBlocked;
-use mysql_ha_core::fencing::escalation::IfUndone;
+use mysql_ha_core::fencing::escalation::{IfUndone, due_since};
 use mysql_ha_core::fencing::guard::{Action, Answer, FenceResult, GuardInputs, GuardState, Marker, Verdict, step};
 use mysql_ha_core::fencing::tracking::{GuardReport, LeaseId};
 use mysql_ha_core::hooks::events::{Call, Event};
@@ -174,6 +174,7 @@ impl Guard {
             .map(|presence| GuardReport::parse(presence.previous(), &boot_id))
             .unwrap_or_default();
         let mut fence = mysqld::fence(config, mysqld::watch_process(config));
+        fence.share_proofs(mysqld::shared_proof(config, &boot_id));
         fence.set_kill_connections(config.fencing.kill_connections);
 
         Self {
@@ -460,13 +461,16 @@ impl Guard {
     /// Runs the fencing escalation, which stops early if the agent renews the lease.
     async fn escalate(&mut self, within: Duration, reason: Reason) -> Report {
         // A former primary's expired deadline stays in the file until its agent removes it.
-        let was_primary = reason == Reason::LeaseLost || self.files.lease().is_some_and(|lease| lease.until.is_some());
+        let until = self.files.lease().and_then(|lease| lease.until);
+        let was_primary = reason == Reason::LeaseLost || until.is_some();
         let if_undone = if was_primary {
             IfUndone::Escalate
         } else {
             IfUndone::Repeat
         };
         self.fence.set_if_undone(if_undone);
+        self.fence
+            .set_due_since(due_since(self.files.budget, until, clock::now()));
 
         let is_still_needed = || !self.files.is_lease_renewed(clock::now());
         // The guard cannot know of a successor, so only the agent kills a contained server.

@@ -12,8 +12,9 @@ use tracing::{info, warn};
 
 use super::target::own_target;
 use crate::config::Config;
-use crate::mysql::fencing::fence::Fence;
+use crate::mysql::fencing::fence::{Fence, SharedProof};
 use crate::os::clock;
+use crate::os::files::presence;
 use crate::os::mysqld::process::{FindError, Mysqld, running_pid};
 use crate::os::runtime::exit::{Exit, SubcommandError};
 use crate::store;
@@ -37,6 +38,12 @@ pub(crate) type MysqldWatch = watch::Receiver<Option<Arc<Mysqld>>>;
 pub(crate) fn fence(config: &Config, mysqld: MysqldWatch) -> Fence {
     let command = config.fencing.command.as_ref().map(|command| command.0.clone());
     Fence::new(&own_target(config), config.fencing.spare_users.clone(), mysqld).with_command(command)
+}
+
+/// Returns the file through which the agent's fence and the guard's share their proofs.
+pub(crate) fn shared_proof(config: &Config, boot_id: &str) -> SharedProof {
+    let path = presence::contained_path(&config.run_dir, &config.cluster, &config.name);
+    SharedProof::new(path, boot_id)
 }
 
 /// Returns the incarnation of the mysqld process that was last found, or a placeholder if none has been found.

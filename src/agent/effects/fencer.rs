@@ -19,7 +19,7 @@ use crate::mysql::fencing::fence::{Fence, Fenced, KEEPALIVE, Report, keepalive_t
 use crate::os::files::background_io::IO_TIMEOUT;
 use crate::store::ExitRecord;
 use mysql_ha_core::fencing::containment::IfBlocked;
-use mysql_ha_core::fencing::escalation::{FenceStep, IfUndone, time_for};
+use mysql_ha_core::fencing::escalation::{FenceStep, IfUndone, due_since, time_for};
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::Mode;
@@ -150,7 +150,8 @@ impl Fencer {
 
         let started = now();
         let initial_deadline = self.deadline.get();
-        let budget = time_for(self.shared.config.borrow().fencing_budget, initial_deadline, started);
+        let full_budget = self.shared.config.borrow().fencing_budget;
+        let budget = time_for(full_budget, initial_deadline, started);
         let was_contained = self.shared.server.inspect(|server| server.fence.contained().is_some());
         if !was_contained {
             warn!(event = "fencing", %reason, "fencing: making the server read-only");
@@ -171,6 +172,8 @@ impl Fencer {
         let kill_connections = self.shared.config.borrow().kill_connections;
         self.fence.set_kill_connections(kill_connections);
         self.fence.set_if_undone(if_undone(&self.shared, initial_deadline));
+        self.fence
+            .set_due_since(due_since(full_budget, initial_deadline, started));
         let report = self.fence.escalate(budget, if_blocked, is_still_needed).await;
         self.last_fence = Some(now());
 

@@ -30,6 +30,11 @@ impl<C: Send + 'static, T: Send + 'static> Job<C, T> {
         self.running.is_some()
     }
 
+    /// Whether an operation is pending, and has not returned yet.
+    pub(crate) fn is_running(&self) -> bool {
+        self.running.as_ref().is_some_and(|task| !task.is_finished())
+    }
+
     /// Returns the connection, unless an operation is pending.
     pub(crate) fn idle(&self) -> Option<MutexGuard<'_, C>> {
         if self.is_pending() {

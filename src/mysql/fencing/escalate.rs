@@ -8,6 +8,7 @@ use mysql_ha_core::fencing::containment::IfBlocked;
 use mysql_ha_core::fencing::escalation::{FenceStep, IfUndone};
 use mysql_ha_core::fencing::kill;
 use mysql_ha_core::model::message::Message;
+use mysql_ha_core::model::time::Moment;
 
 use super::attempt::{Attempt, time_until};
 use super::containment;
@@ -15,6 +16,7 @@ use super::fence::{CLEANUP_TIMEOUT, Fence};
 use super::report::{Fenced, Report};
 use super::sql_steps::{KILL_INTERVAL, ReadOnlyStatement};
 use crate::mysql::connection::error::MysqlError;
+use crate::os::clock;
 use crate::os::mysqld::process::Mysqld;
 use crate::os::mysqld::shutdown::{self, Shutdown};
 
@@ -30,6 +32,7 @@ impl Fence {
     /// meanwhile, a kill would hit legitimate commits.
     pub async fn escalate(&mut self, budget: Duration, if_blocked: IfBlocked, needed: impl Fn() -> bool) -> Report {
         let mut report = Report::new();
+        let due_since = self.due_since.take().unwrap_or_else(clock::now);
         if self.is_dumping_core() {
             return report.succeeded(Fenced::Dead, Duration::ZERO);
         }
@@ -73,12 +76,18 @@ impl Fence {
             Err(MysqlError::Refused { .. }) if has_exited || mysqld.is_some_and(is_finishing_shutdown) => {
                 report.succeeded(Fenced::Dead, Duration::ZERO)
             }
-            _ => self.run_steps(attempt, &needed, report).await,
+            _ => self.run_steps(attempt, due_since, &needed, report).await,
         }
     }
 
     /// Fences a server that may be writable: with SQL if that works, and otherwise by killing mysqld.
-    async fn run_steps(&mut self, mut attempt: Attempt<'_>, needed: &impl Fn() -> bool, mut report: Report) -> Report {
+    async fn run_steps(
+        &mut self,
+        mut attempt: Attempt<'_>,
+        due_since: Moment,
+        needed: &impl Fn() -> bool,
+        mut report: Report,
+    ) -> Report {
         // These describe the whole fence, even if a stall leads to a second attempt.
         let started = attempt.started;
         let budget = attempt.budget;
@@ -111,12 +120,32 @@ impl Fence {
             return report;
         }
 
+        if report.kill_reason.is_none() && self.has_shared_proof(&attempt, due_since).await {
+            report.record_problem("the other fence on this host has proven containment");
+            return report.succeeded(Fenced::Contained, started.elapsed());
+        }
+
         report.kill_reason = report.kill_reason.or(kill::reason(attempt.if_blocked, None));
         report.fenced = match attempt.mysqld {
             Some(mysqld) => self.kill_process(mysqld, &attempt, &mut report).await,
             None => self.fail_without_process(started, budget, &mut report).await,
         };
         report
+    }
+
+    /// Returns whether containment is enough, and has been proven since `due_since`. Our own barrier must be pending
+    /// too, because the next proof needs it.
+    async fn has_shared_proof(&mut self, attempt: &Attempt<'_>, due_since: Moment) -> bool {
+        if !attempt.may_contain() || !self.is_read_only_pending().await {
+            return false;
+        }
+        let (Some(shared_proof), Some(mysqld)) = (&mut self.shared_proof, attempt.mysqld) else {
+            return false;
+        };
+
+        // A hung disk must not use up the time for the kill.
+        let proven_at = timeout(attempt.budget / 10, shared_proof.proven_at(mysqld)).await;
+        proven_at.is_ok_and(|at| at >= Some(due_since))
     }
 
     /// Runs [`Self::disable_writes`]. If that fails and this process stalled meanwhile, replaces `attempt` with a new

@@ -16,9 +16,11 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use mysql_ha_core::fencing::escalation::IfUndone;
+use mysql_ha_core::model::time::Moment;
 
 use super::containment::Inspection;
 pub use super::report::{Fenced, Report};
+pub use super::shared_proof::SharedProof;
 use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::job::Job;
 use crate::mysql::connection::queries::{Queries, State};
@@ -66,6 +68,10 @@ pub struct Fence {
     pub(super) disconnect: Job<LazyConnection, Result<Vec<u64>, MysqlError>>,
     /// The session ids that `disconnect` has returned since the fence began.
     pub(super) disconnected: BTreeSet<u64>,
+    /// See [`Fence::share_proofs`].
+    pub(super) shared_proof: Option<SharedProof>,
+    /// See [`Fence::set_due_since`].
+    pub(super) due_since: Option<Moment>,
     /// See [`Fence::set_has_lease`].
     has_lease: bool,
     /// The sessions that [`Fence::keep_open`] has set up.
@@ -90,6 +96,8 @@ impl Fence {
             read_only: Job::new(LazyConnection::without_lock_timeout(target.clone())),
             disconnect: Job::new(LazyConnection::new(target.clone())),
             disconnected: BTreeSet::new(),
+            shared_proof: None,
+            due_since: None,
             has_lease: false,
             prepared: None,
             last_pinged: 0,
@@ -102,6 +110,16 @@ impl Fence {
     #[must_use]
     pub fn with_command(self, command: Option<Vec<String>>) -> Self {
         Self { command, ..self }
+    }
+
+    /// Makes later fences publish their proofs of containment, and accept those of the host's other fence.
+    pub fn share_proofs(&mut self, shared_proof: SharedProof) {
+        self.shared_proof = Some(shared_proof);
+    }
+
+    /// Says that the next fence is late. A shared proof counts from `due_since` on, instead of from the fence's start.
+    pub fn set_due_since(&mut self, due_since: Option<Moment>) {
+        self.due_since = due_since;
     }
 
     /// Makes later fences honour `fencing.kill_connections` and `fencing.spare_users` (see `spared`). The caller must

@@ -9,5 +9,6 @@ mod escalate;
 pub mod fence;
 mod kill_process;
 mod report;
+mod shared_proof;
 mod sql_steps;
 pub(crate) mod stop;

@@ -225,6 +225,7 @@ impl Fence {
         if report.kill_reason.is_some() {
             return None;
         }
+        self.publish_proof().await;
 
         if inspection.is_offline {
             self.start_disconnecting(inspection.blocked);
@@ -248,6 +249,17 @@ impl Fence {
             report.record_problem(error.message().context("setting offline_mode"));
         }
         Some(fenced)
+    }
+
+    /// Tells the other fence that the server is contained, unless the barrier has ended since the inspection.
+    async fn publish_proof(&mut self) {
+        let mysqld = self.mysqld.borrow().clone();
+        if self.read_only.is_running()
+            && let Some(mysqld) = mysqld
+            && let Some(shared_proof) = &mut self.shared_proof
+        {
+            shared_proof.publish(&mysqld).await;
+        }
     }
 
     /// Kills the sessions that could commit. Returns the last inspection once none of its writers is connected, or

@@ -48,6 +48,11 @@ pub fn stopped_path(run_dir: &Path, cluster: &str, name: &str) -> PathBuf {
     run_dir.join(format!("{cluster}-{name}.stopped"))
 }
 
+/// `run_dir/<cluster>-<name>.contained`, in which the agent and the guard record their last proof of containment.
+pub fn contained_path(run_dir: &Path, cluster: &str, name: &str) -> PathBuf {
+    run_dir.join(format!("{cluster}-{name}.contained"))
+}
+
 /// Locks the file at [`stopped_path`] until the result is dropped. `None` if another process holds the lock.
 ///
 /// The agent locks before it reads the record, and `prestop` after it has written it, so one of them sees the other.
@@ -124,9 +129,15 @@ impl StopFile {
 /// # Errors
 /// The file cannot be written: `run_dir` is missing (no agent has run since boot) or belongs to another user.
 pub fn write_stop_record(path: &Path, incarnation: &str, now: Moment) -> io::Result<()> {
-    // The agent may read concurrently. The checksum exposes a partial write.
-    let record = encode(&format!("{incarnation} {}", now.0));
-    private::open(path)?.write_all_at(&record, LINE_OFFSET)
+    write_line(path, &format!("{incarnation} {}", now.0))
+}
+
+/// Overwrites the [`line()`] of a file that has no holder. A checksum lets a concurrent reader detect a partial write.
+///
+/// # Errors
+/// The file cannot be written.
+pub(crate) fn write_line(path: &Path, text: &str) -> io::Result<()> {
+    private::open(path)?.write_all_at(&encode(text), LINE_OFFSET)
 }
 
 /// Locks an open file. Returns `false` if another process holds the lock.

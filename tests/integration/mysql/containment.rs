@@ -1,16 +1,19 @@
 //! Tests that a contained server acknowledges no write, and resumes in the same process
 //! (`docs/internals/protocol.md#containment`).
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use mysql_ha_agent::mysql::connection::Connection;
-use mysql_ha_agent::mysql::fencing::fence::{Fence, Fenced};
+use mysql_ha_agent::mysql::connection::{Connection, Location, Target};
+use mysql_ha_agent::mysql::fencing::fence::{Fence, Fenced, SharedProof};
 use mysql_ha_agent::os::clock;
+use mysql_ha_agent::os::mysqld::process::Mysqld;
 use mysql_ha_core::fencing::containment::IfBlocked;
 use mysql_ha_core::fencing::kill::KillReason;
 use mysql_ha_core::model::action::MysqlAction;
 use mysql_ha_core::model::timers::fencing::PROOF_INTERVAL;
 use support::mysqld::{LONG, Server};
+use tokio::sync::watch;
 
 use super::fence::{fence_of, hanging, server, session};
 use super::probe::no_acknowledgement;
@@ -21,19 +24,24 @@ const BARRIERS: &str = "FROM performance_schema.processlist WHERE INFO LIKE 'SET
 /// Returns a server with an application's commit that waits for an acknowledgement. The task has its result.
 async fn blocked() -> (Server, tokio::task::JoinHandle<bool>) {
     let server = server().await;
+    let commit = block_a_commit(&server).await;
+    (server, commit)
+}
+
+async fn block_a_commit(server: &Server) -> tokio::task::JoinHandle<bool> {
     let never = [
         "SET GLOBAL rpl_semi_sync_source_timeout=1000000000",
         "SET GLOBAL rpl_semi_sync_source_enabled=ON",
     ];
     server.root_runs(&never).await;
     let commit = hanging(
-        &server,
+        server,
         &server.app(),
         "INSERT INTO app.x VALUES (1)",
         "Waiting for semi-sync ACK",
     )
     .await;
-    (server, tokio::spawn(async { commit.await.unwrap().is_ok() }))
+    tokio::spawn(async { commit.await.unwrap().is_ok() })
 }
 
 async fn assert_contains(fence: &mut Fence) {
@@ -102,6 +110,44 @@ async fn containment_is_restored_and_a_server_that_cannot_prove_it_is_killed() {
         fence.escalate(BUDGET, IfBlocked::Contain, || true).await.fenced,
         Fenced::Dead
     );
+}
+
+/// See `docs/internals/hazards.md#40-busy-containment`. Missing privileges stand in for a lack of processor time.
+#[tokio::test]
+#[ignore = "needs servers"]
+async fn a_fence_accepts_a_fresh_proof_of_the_other_fence() {
+    let server = server().await;
+    let account = [
+        "CREATE USER blind IDENTIFIED BY 'secret'",
+        "GRANT SYSTEM_VARIABLES_ADMIN, CONNECTION_ADMIN, PROCESS ON *.* TO blind",
+    ];
+    server.root_runs(&account).await;
+    let _commit = block_a_commit(&server).await;
+
+    let shared_proof = || SharedProof::new(server.folder().join("contained"), "boot");
+    let mut prover = fence_of(&server, true).await;
+    prover.share_proofs(shared_proof());
+    let mysqld = Arc::new(Mysqld::from_socket(&server.socket()).unwrap());
+    let login = Target::new(Location::Socket(server.socket()), "blind", "secret");
+    let mut blind = Fence::new(&login, Vec::new(), watch::channel(Some(mysqld)).1);
+    blind.share_proofs(shared_proof());
+    blind.keep_open(LONG).await.unwrap();
+
+    // The proof came after the fence was due, and before its late start.
+    blind.set_due_since(Some(clock::now()));
+    assert_contains(&mut prover).await;
+    assert_contains(&mut blind).await;
+
+    // The proof comes during the fence.
+    let prove = async {
+        tokio::time::sleep(BUDGET / 10).await;
+        assert_contains(&mut prover).await;
+    };
+    tokio::join!(assert_contains(&mut blind), prove);
+
+    let report = blind.escalate(BUDGET, IfBlocked::Contain, || true).await;
+    assert_eq!(report.kill_reason, Some(KillReason::MayAcknowledge), "{report:?}");
+    assert_eq!(report.fenced, Fenced::Dead);
 }
 
 #[tokio::test]

@@ -108,6 +108,13 @@ pub fn time_for(budget: Duration, until: Option<Moment>, now: Moment) -> Duratio
     allowed.min(budget)
 }
 
+/// Returns since when a fence has been due, if the lease that ends at `until` is about to expire. Writes cannot have
+/// been enabled since then. After the expiry there may be another primary, and only a fresh proof will do.
+pub fn due_since(budget: Duration, until: Option<Moment>, now: Moment) -> Option<Moment> {
+    let until = until.filter(|until| now < *until)?;
+    Some(now.min(until - budget))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -132,6 +139,16 @@ mod tests {
                 "{budget} {until:?} {now}"
             );
         }
+    }
+
+    #[test]
+    fn only_a_late_fence_looks_back_and_only_until_the_lease_expires() {
+        let at = |ms: u64| Moment(ms * 1_000_000);
+        let since = |until, now| due_since(Duration::from_secs(1), until, at(now));
+        assert_eq!(since(Some(at(9000)), 2000), Some(at(2000)));
+        assert_eq!(since(Some(at(9000)), 8700), Some(at(8000)));
+        assert_eq!(since(Some(at(9000)), 9000), None);
+        assert_eq!(since(None, 9000), None);
     }
 
     fn fence_steps(process_known: bool, command: bool) -> Vec<FenceStep> {
