@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use support::past::Past;
 use support::test_bed::{LIMIT, TestBed, at_rest, lossless};
-use support::{ClusterOptions, MYSQL_PORT, run, wait_for};
+use support::{Cluster, ClusterOptions, Kind, MYSQL_PORT, run, wait_for};
 
 use super::rejoin::KeptRunning;
 
@@ -74,34 +74,72 @@ fn a_server_that_started_without_the_clone_plugin_can_be_cloned() {
     });
 }
 
+/// Makes the primary db1 replicate from db2, and waits until `status` reports that.
+async fn form_ring(cluster: &Cluster) {
+    let change = format!(
+        "CHANGE REPLICATION SOURCE TO SOURCE_HOST='{}', SOURCE_PORT={MYSQL_PORT}, SOURCE_USER='repl', \
+         SOURCE_PASSWORD='repl-secret', SOURCE_AUTO_POSITION=1, GET_SOURCE_PUBLIC_KEY=1; START REPLICA",
+        cluster.host("db2").address
+    );
+    wait_for("status reports the ring", LIMIT, async || {
+        // The agent removes a channel that it finds stopped.
+        let _ = cluster.host("db1").try_query::<u8>(&change).await;
+        let status = cluster.subcommand("db3", &["status"]).await;
+        let is_reported = status.stdout.contains("replicates from db2, which forms a ring");
+        is_reported.then_some(()).ok_or(status.stdout)
+    })
+    .await;
+}
+
 #[test]
 #[ignore = "needs root"]
-fn a_ring_is_reported_until_it_is_stopped() {
+fn a_ring_ends_when_it_is_stopped_or_the_role_moves() {
     run("adopted_ring", async |sandbox| {
         sandbox.require_namespaces();
         let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let cluster = &bed.cluster;
-        let db1 = cluster.host("db1");
 
-        let change = format!(
-            "CHANGE REPLICATION SOURCE TO SOURCE_HOST='{}', SOURCE_PORT={MYSQL_PORT}, SOURCE_USER='repl', \
-             SOURCE_PASSWORD='repl-secret', SOURCE_AUTO_POSITION=1, GET_SOURCE_PUBLIC_KEY=1",
-            cluster.host("db2").address
-        );
-        wait_for("status reports the ring", LIMIT, async || {
-            // The agent removes a channel that it finds stopped.
-            let _ = db1.try_query::<u8>(&format!("{change}; START REPLICA")).await;
-            let status = cluster.subcommand("db3", &["status"]).await;
-            let is_reported = status.stdout.contains("replicates from db2, which forms a ring");
-            is_reported.then_some(()).ok_or(status.stdout)
+        form_ring(cluster).await;
+        cluster.host("db1").execute(&["STOP REPLICA"]).await;
+        at_rest(cluster, "db1").await;
+        assert_eq!(bed.writer.so_far().first_error(), None);
+
+        // The old primary's running channel has the right source in one case, and must change in the other.
+        for target in ["db2", "db3"] {
+            form_ring(cluster).await;
+            for primary in [target, "db1"] {
+                cluster.subcommand("db3", &["promote", primary]).await.expect_code(0);
+                bed.writer.wait_for_acknowledged(50).await;
+                at_rest(cluster, primary).await;
+            }
+        }
+        bed.end().await;
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_primary_with_a_ring_rejoins_after_a_failover() {
+    run("adopted_ring_failover", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let db1 = bed.cluster.host("db1");
+        form_ring(&bed.cluster).await;
+
+        // mysqld stays up, and its applier receives the new primary's commits while no agent demotes it.
+        db1.kill(Kind::Agent);
+        let primary = bed.failed_over_from("db1").await;
+        wait_for("the old primary's applier waits", LIMIT, async || {
+            let waits = "SELECT 1 FROM performance_schema.processlist \
+                         WHERE USER = 'system user' AND STATE LIKE 'Waiting for semi-sync ACK%'";
+            db1.try_query::<u8>(waits).await?.pop().ok_or(String::new())
         })
         .await;
 
-        let refused = cluster.subcommand("db3", &["promote", "db2", "--timeout", "2s"]).await;
-        assert!(refused.stderr.contains("forms a ring"), "{}", refused.stderr);
-
-        db1.execute(&["STOP REPLICA"]).await;
-        at_rest(cluster, "db1").await;
-        assert_eq!(bed.end().await.1.first_error(), None);
+        let pid = db1.pid(Kind::Mysqld);
+        db1.start(Kind::Agent);
+        at_rest(&bed.cluster, &primary).await;
+        assert_eq!(db1.pid(Kind::Mysqld), pid);
+        bed.end().await;
     });
 }

@@ -352,15 +352,3 @@ fn describe_restore(name: &str, restore: &Restore, caveat: &str) -> Message {
         }
     }
 }
-
-/// Reports a primary that replicates from a member. A stray write on that replica would reach every server.
-pub(crate) fn replication_ring(snapshot: &ClusterSnapshot, primary: &str) -> Option<Message> {
-    let server = snapshot.agents.get(primary)?.record.server.as_ref()?;
-    let source = server.source.as_ref().filter(|source| source.io_running)?;
-    let mut members = snapshot.topology.record()?.members.iter();
-    let (replica, _) = members.find(|(_, member)| source.server_uuid.as_ref() == Some(&member.server_uuid))?;
-
-    let problem = format!("{primary} is the primary, but replicates from {replica}, which forms a ring");
-    let hint = format!("run STOP REPLICA on {primary}; its agent then removes the channel");
-    Some(Message::new(problem).with_hint(hint))
-}

@@ -83,7 +83,12 @@ pub(super) async fn replicate(
         require_greeting(control, source).await?;
     }
 
-    let has_source_semi_sync = semisync::check_no_waiting_commits(&mut control.conn).await?;
+    let mut has_source_semi_sync = semisync::check_no_waiting_commits(&mut control.conn).await?;
+    if has_source_semi_sync && control.is_applier_running().await? {
+        // An applier that waits for an acknowledgement cannot be stopped.
+        semisync::disable_source(&mut control.conn).await?;
+        has_source_semi_sync = false;
+    }
     ensure_source(control, source, Account::for_replication(&control.settings), route).await?;
 
     let acknowledge = route == Route::Local { acknowledge: true };
@@ -139,14 +144,6 @@ pub(super) async fn require_greeting(control: &Control, address: &str) -> Result
 
 /// Lets a former primary receive transactions, and disables its source-side semi-sync. Leaves the applier stopped.
 async fn start_io_and_disable_source_semi_sync(control: &mut Control) -> Result<(), ControlError> {
-    // The applier is still running if the role moves back within a second. It would block on semi-sync.
-    // Under a backup lock, the statement fails even if there is nothing to stop.
-    if control.is_applier_running().await? {
-        control
-            .run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier")
-            .await?;
-    }
-
     // Disabling source-side semi-sync can take a second, the ack receiver's poll interval (observed on 9.7). Start
     // the IO thread first, because with two members the new primary's commits wait for this server.
     control

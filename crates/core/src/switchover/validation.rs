@@ -8,7 +8,6 @@ use crate::decision::Outcome;
 use crate::eligibility::candidates::Overrides;
 use crate::eligibility::ranking::{self, Occasion};
 use crate::eligibility::{candidates, non_sync};
-use crate::findings;
 use crate::hooks::pre_demote;
 use crate::message::describe_errant;
 use crate::model::action::Purpose;
@@ -346,14 +345,6 @@ pub fn obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, overrides: Ove
     }
     if let Some(obstacle) = unclassified_errant(ctx, to) {
         return Some(obstacle);
-    }
-
-    // In a ring, the old primary would apply the target's commits with source-side semi-sync still on, and stall.
-    // This is transient, because a new primary's record can show its old channel for a moment.
-    if let Some(primary) = topology.writer()
-        && let Some(why) = findings::replication_ring(&ctx.view.snapshot, primary)
-    {
-        return Some(Obstacle { why, transient: true });
     }
     not_replicating(ctx, topology, to)
 }

@@ -235,12 +235,24 @@ fn member_problems(snapshot: &ClusterSnapshot, member: &MemberStatus, eviction: 
 
     if member.is_writable() {
         problems.extend(member.poor_service());
-        problems.extend(findings::replication_ring(snapshot, name));
+        problems.extend(replication_ring(snapshot, member));
     }
     if let Some(stall) = member.server().and_then(|server| server.io_stall) {
         problems.push(findings::io_stall(stall).context(name));
     }
     problems
+}
+
+/// Reports a writable server that replicates from a member. A stray write on that replica would reach every server.
+fn replication_ring(snapshot: &ClusterSnapshot, primary: &MemberStatus) -> Option<Message> {
+    let source = primary.server()?.source.as_ref().filter(|source| source.io_running)?;
+    let mut members = snapshot.topology.record()?.members.iter();
+    let (replica, _) = members.find(|(_, member)| source.server_uuid.as_ref() == Some(&member.server_uuid))?;
+
+    let name = &primary.name;
+    let problem = format!("{name} is the primary, but replicates from {replica}, which forms a ring");
+    let hint = format!("run STOP REPLICA on {name}; its agent then removes the channel");
+    Some(Message::new(problem).with_hint(hint))
 }
 
 /// Reports a member whose data is known to be wrong.

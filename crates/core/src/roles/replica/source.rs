@@ -97,6 +97,11 @@ pub(super) fn needs_change(facts: &ServerFacts, upstream: &Upstream<'_>) -> bool
         return true;
     }
 
+    // The demotion is unfinished, whatever the channel says. The applier's commits would wait for good.
+    if facts.semi_sync.waits_for_any().is_some() {
+        return true;
+    }
+
     let Some(channel) = &facts.channel else { return true };
     if channel.source != upstream.address || !channel.auto_position {
         return true;
