@@ -175,6 +175,7 @@ async fn replication_account(config: &Config, report: &mut Report, facts: &Serve
         None => config.mysql.advertise.to_string(),
     };
     let target = match own_target(config).account_at(&address, &replication.user, replication.password.reveal()) {
+        Ok(target) if replication.tls == Some(false) => target.in_clear_text(),
         Ok(target) => target,
         Err(error) => return report.fail(RULE, error, HINT),
     };

@@ -34,7 +34,7 @@ pub(crate) fn remote_replica(config: &Config, address: &str, user: &str) -> Resu
     }
 }
 
-/// Returns the target for an account at `location`. TCP connections use TLS if `mysql.tls` is set.
+/// Returns the target for an account at `location`. TCP connections verify the server if `mysql.tls` is set.
 pub(crate) fn account(config: &Config, location: Location, user: &str, password: &Secret) -> Target {
     let target = Target::new(location, user, password.reveal());
     match config.mysql.tls() {

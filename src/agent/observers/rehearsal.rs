@@ -413,9 +413,9 @@ impl Round<'_> {
             return Some(problem.into());
         }
 
-        // The agent connects too, to compare GTIDs.
-        if source.requires_tls && self.local_target.tls().is_none() {
-            return Some(Message::new("require_secure_transport is ON").with_hint("set mysql.tls in agent.yaml"));
+        if source.requires_tls && self.local.replicates_in_clear_text(self.config.mysql.replication.tls) {
+            let hint = "set mysql.replication.tls: true in agent.yaml";
+            return Some(Message::new("require_secure_transport is ON").with_hint(hint));
         }
 
         let received = self.facts.as_ref()?.received();

@@ -287,6 +287,9 @@ pub(super) fn replication_login(control: &Control, address: &str) -> Result<Opti
     }
 
     let login = agent.account_at(address, &settings.replication_user, &settings.replication_password)?;
+    if settings.replication_tls == Some(false) {
+        return Ok(Some(login.in_clear_text()));
+    }
     Ok(Some(login))
 }
 

@@ -108,7 +108,8 @@ impl MysqlError {
 
         let why = match (error, files) {
             (Error::Server(server), None) if server.code == SECURE_TRANSPORT_REQUIRED => {
-                Message::new(format!("the server requires TLS ({})", server.message)).with_hint("set mysql.tls.ca_file")
+                Message::new(format!("the server requires TLS ({})", server.message))
+                    .with_hint("see docs/guides/tls.md")
             }
             (Error::Driver(DriverError::NoClientSslFlagFromServer), _) => Message::new("the server has TLS disabled")
                 .with_hint("set ssl_ca, ssl_cert and ssl_key in my.cnf, or remove mysql.tls"),

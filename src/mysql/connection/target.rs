@@ -94,21 +94,28 @@ pub struct Target {
     user: String,
     /// Shared, so that a rotation reaches every task of the agent without a restart.
     secrets: Arc<RwLock<Secrets>>,
-    /// See [`Target::encrypted`].
-    always_encrypts: bool,
+    encryption: Encryption,
     /// See [`Target::resolved_to`].
     ip: Option<IpAddr>,
+}
+
+/// Whether a TCP connection uses TLS if there is no CA to verify the server with. The names are those of `--ssl-mode`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Encryption {
+    Disabled,
+    Preferred,
+    Required,
 }
 
 #[derive(Clone)]
 struct Secrets {
     password: String,
-    /// `None` disables TLS. Ignored for unix sockets.
+    /// The files with which the server is verified. Ignored for unix sockets.
     tls: Option<Files>,
 }
 
 impl Target {
-    /// Creates a target without TLS.
+    /// Creates a target that uses TLS if the server can, without verifying it.
     pub fn new(location: Location, user: &str, password: &str) -> Self {
         let secrets = Secrets {
             password: password.to_owned(),
@@ -122,15 +129,23 @@ impl Target {
             location,
             user: user.to_owned(),
             secrets: Arc::new(RwLock::new(secrets)),
-            always_encrypts: false,
+            encryption: Encryption::Preferred,
             ip: None,
         }
     }
 
-    /// Uses TLS even without a CA that verifies the server. That protects a password as well as the login does.
+    /// Never falls back to clear text.
     pub(crate) fn encrypted(self) -> Self {
         Self {
-            always_encrypts: true,
+            encryption: Encryption::Required,
+            ..self
+        }
+    }
+
+    /// Connects as a channel without TLS does, unless there is a CA to verify the server with.
+    pub(crate) fn in_clear_text(self) -> Self {
+        Self {
+            encryption: Encryption::Disabled,
             ..self
         }
     }
@@ -140,7 +155,7 @@ impl Target {
         Self { ip: Some(ip), ..self }
     }
 
-    /// Enables TLS for TCP connections.
+    /// Requires TLS for TCP connections, and verifies the server.
     #[must_use]
     pub fn with_tls(self, files: Files) -> Self {
         let secrets = Secrets {
@@ -192,7 +207,7 @@ impl Target {
         &self.user
     }
 
-    /// Returns the TLS files, or `None` if TLS is disabled.
+    /// Returns the TLS files, or `None` if the server is not verified.
     pub fn tls(&self) -> Option<Files> {
         self.secrets().tls
     }
@@ -245,9 +260,21 @@ impl Target {
     pub(super) async fn connect(&self, addresses: Option<Vec<IpAddr>>) -> Result<Conn, MysqlError> {
         let (target, _socket) = self.verified()?;
         let options = OptsBuilder::from_opts(target.opts().await?).resolved_ips(addresses);
-        driver::connect(options.into())
-            .await
-            .map_err(|error| self.classify(error))
+        self.log_in(options).await
+    }
+
+    /// Logs in with `options`. If TLS is only preferred and the handshake fails, tries again without it.
+    async fn log_in(&self, options: OptsBuilder) -> Result<Conn, MysqlError> {
+        let connect = async |options: OptsBuilder| {
+            let result = driver::connect(options.into()).await;
+            result.map_err(|error| self.classify(error))
+        };
+        let may_fall_back = self.encryption == Encryption::Preferred && self.tls().is_none();
+
+        match connect(options.clone()).await {
+            Err(MysqlError::Tls { .. }) if may_fall_back => connect(options.ssl_opts(None)).await,
+            result => result,
+        }
     }
 
     /// Returns an option file (`--defaults-file`) for MySQL's client tools. It contains the password.
@@ -276,7 +303,10 @@ impl Target {
     /// This is safe with a hostile server. No result set is parsed, and a prepared statement has at most 65,535
     /// columns. The RSA encryption, whose cost the server chooses, runs outside the runtime's worker threads. `limit`
     /// does not interrupt that computation.
-    pub(crate) async fn try_replica_login(self, tls: Option<SslOpts>, limit: Duration) -> Result<(), MysqlError> {
+    pub(crate) async fn try_replica_login(mut self, tls: Option<SslOpts>, limit: Duration) -> Result<(), MysqlError> {
+        if tls.is_some() {
+            self = self.encrypted();
+        }
         let at = self.location.to_string();
         let addresses = self.resolve(limit).await?;
 
@@ -302,9 +332,7 @@ impl Target {
             .max_allowed_packet(Some(MAX_UNTRUSTED_PACKET))
             .resolved_ips(addresses);
 
-        let mut conn = driver::connect(options.into())
-            .await
-            .map_err(|error| self.classify(error))?;
+        let mut conn = self.log_in(options).await?;
         let prepared = driver::contained(conn.prep("SHOW REPLICAS")).await.map(drop);
         let _ = driver::contained(conn.disconnect()).await;
 
@@ -348,7 +376,7 @@ impl Target {
             return Ok(Some(ssl_options(&material)));
         }
 
-        if !self.always_encrypts {
+        if self.encryption == Encryption::Disabled {
             return Ok(None);
         }
 

@@ -106,6 +106,11 @@ impl LocalServer {
         Some(wanted)
     }
 
+    /// Returns whether the IO thread is known to connect without TLS. `tls` is `mysql.replication.tls`.
+    pub(crate) fn replicates_in_clear_text(&self, tls: Option<bool>) -> bool {
+        tls.or(self.options.as_ref().map(ChannelOptions::uses_tls)) == Some(false)
+    }
+
     /// Returns how the IO thread would log in, or `None` if the agent cannot do the same. `tls` is
     /// `mysql.replication.tls`, and `own` has the files of `mysql.tls`, with which every server must be verified.
     pub(crate) async fn login(&self, tls: Option<bool>, own: Option<&Material>) -> Option<Login> {
@@ -119,12 +124,14 @@ impl LocalServer {
         if !needs_tls {
             return Some(Login {
                 tls: None,
+                is_clear_text: self.replicates_in_clear_text(tls),
                 checks_name: false,
             });
         }
 
         Some(Login {
             tls: Some(self.tls_options(own).await?),
+            is_clear_text: false,
             checks_name: self.option("SOURCE_SSL_VERIFY_SERVER_CERT") == Some("YES"),
         })
     }
@@ -220,6 +227,8 @@ fn privilege_obstacle(grants: &Grants) -> Option<Message> {
 #[derive(Clone, PartialEq)]
 pub(crate) struct Login {
     tls: Option<SslOpts>,
+    /// With neither this nor `tls`, there is no channel yet. A new one uses TLS if its source can.
+    is_clear_text: bool,
     checks_name: bool,
 }
 
@@ -240,6 +249,11 @@ impl Login {
     pub(crate) async fn attempt(&self, target: Target, limit: Duration) -> Result<(), Failure> {
         // With `mysql.tls`, the agent must accept the certificate too.
         let agent_must_verify = target.tls().is_some();
+        let target = if self.is_clear_text {
+            target.in_clear_text()
+        } else {
+            target
+        };
         let Err(error) = target.try_replica_login(self.tls.clone(), limit).await else {
             return Ok(());
         };
