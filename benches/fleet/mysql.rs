@@ -159,6 +159,7 @@ impl ReplicaSet {
                 read_position: server.executed.count(),
                 io_state: Default::default(),
                 has_other_retry_options: false,
+                lacks_tls_options: false,
                 row_operations: 0,
                 auto_position: true,
                 delay: Duration::ZERO,

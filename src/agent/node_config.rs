@@ -46,6 +46,7 @@ fn configured(config: &Config, boot_id: &str, home: Option<String>, instance: &s
         heartbeat_interval: config.heartbeat.interval,
         heartbeat_timeout: config.heartbeat.timeout,
         replication_user: config.mysql.replication.user.clone(),
+        encrypts_replication: config.mysql.replication.tls != Some(false),
         failsafe: config.failover.failsafe,
         fast_takeover: config.failover.fast_takeover,
         non_sync: !config.replica.sync,

@@ -693,6 +693,7 @@ mod tests {
             read_position: 0,
             io_state: Default::default(),
             has_other_retry_options: false,
+            lacks_tls_options: false,
             row_operations: 0,
             auto_position: true,
             delay: Duration::ZERO,

@@ -31,6 +31,8 @@ pub(crate) const RECONNECT: Retry = every(secs(5));
 pub(crate) const CHANGE_ACCOUNT: Retry = every(secs(60));
 /// Setting a channel's retry options again. Each attempt restarts the IO thread.
 pub(crate) const RETRY_OPTIONS: Retry = every(secs(60));
+/// Turning TLS on for a channel after that has failed. Commits may wait for each attempt.
+pub(crate) const ENCRYPT_CHANNEL: Retry = every(secs(3600));
 /// Returning to `replica.source`. Some faults, such as purged logs, show only on the next attempt.
 pub(crate) const CASCADE: Retry = every(secs(30));
 /// Comparing a diverged server again. An operator may have reconciled it.

@@ -50,7 +50,7 @@ const MARKER_TIMEOUT: Duration = Duration::from_millis(100);
 /// (`docs/internals/benchmarks.md`).
 const SLOW: Duration = Duration::from_millis(200);
 /// Actions whose success is always logged at `info`.
-const LOGGED_AT_INFO: [MysqlKind; 10] = [
+const LOGGED_AT_INFO: [MysqlKind; 11] = [
     MysqlKind::RelaxFlushing,
     MysqlKind::RestoreFlushing,
     MysqlKind::FenceRemote,
@@ -59,6 +59,7 @@ const LOGGED_AT_INFO: [MysqlKind; 10] = [
     MysqlKind::PersistReadOnly,
     MysqlKind::LoadPlugins,
     MysqlKind::SetRetryOptions,
+    MysqlKind::EncryptChannel,
     MysqlKind::CreateHeartbeatTable,
     MysqlKind::ResetGtids,
 ];

@@ -134,6 +134,13 @@ pub(super) async fn set_retry_options(control: &mut Control, status: &Row) -> Re
     control.run_on_channel(&sql, "setting the retry options").await
 }
 
+/// Turns only TLS on or off. The IO thread stays stopped.
+pub(super) async fn set_tls(control: &mut Control, status: &Row, on: bool) -> Result<(), ControlError> {
+    stop_io_keeping_relay_logs(control, status).await?;
+    let sql = format!("CHANGE REPLICATION SOURCE TO SOURCE_SSL={}", u8::from(on));
+    control.run_on_channel(&sql, "setting SOURCE_SSL").await
+}
+
 /// Runs a `CHANGE REPLICATION SOURCE` statement, which also gives the channel the current password.
 async fn run_change(control: &mut Control, sql: &str) -> Result<(), ControlError> {
     control.run(sql, "changing the replication source").await?;

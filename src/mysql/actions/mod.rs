@@ -153,6 +153,7 @@ impl Control {
             } => no_ops::reconcile(self, address, server_uuid, set).await,
             MysqlAction::Acknowledge { on } => replicate::acknowledge(self, *on).await,
             MysqlAction::SetRetryOptions => replicate::set_retry_options(self).await,
+            MysqlAction::EncryptChannel => replicate::encrypt_channel(self).await,
             MysqlAction::AwaitAcknowledgements { count } => {
                 semisync::await_acknowledgements(&mut self.conn, *count).await
             }

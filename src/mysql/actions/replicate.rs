@@ -18,7 +18,7 @@ use crate::mysql::connection::STATEMENT_TIMEOUT;
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
 use crate::mysql::connection::queries::Queries;
 use crate::mysql::peer;
-use crate::mysql::replication::semisync;
+use crate::mysql::replication::{channel, semisync};
 
 /// How long to wait for a restarted IO thread to connect.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -195,6 +195,34 @@ pub(super) async fn set_retry_options(control: &mut Control) -> Result<ActionRes
     control.restart_threads().await?;
     await_reconnect(control).await?;
     Ok(ActionResult::Done)
+}
+
+/// Executes `MysqlAction::EncryptChannel`.
+pub(super) async fn encrypt_channel(control: &mut Control) -> Result<ActionResult, ControlError> {
+    let status = control.replica_status().await?;
+    let Some(status) = status.filter(|status| status.is_on("Auto_Position") && channel::lacks_tls_options(status))
+    else {
+        return Ok(ActionResult::Done);
+    };
+
+    change_source::set_tls(control, &status, true).await?;
+    control.restart_threads().await?;
+    await_reconnect(control).await?;
+
+    // Only an error counts. A distant source may need longer for the handshake.
+    let status = control.replica_status().await?;
+    let Some(status) = status.filter(|status| status.number("Last_IO_Errno") > Some(0)) else {
+        return Ok(ActionResult::Done);
+    };
+
+    change_source::set_tls(control, &status, false).await?;
+    control.restart_threads().await?;
+    await_reconnect(control).await?;
+
+    let why = Message::new(status.text_or_empty("Last_IO_Error")).context("replication stays in clear text");
+    Err(ControlError::NotInForce(
+        why.with_hint("compare tls_version and the ciphers of both servers"),
+    ))
 }
 
 /// Waits briefly for the IO thread to reconnect. Otherwise the next probe would show a disconnected replica, and a

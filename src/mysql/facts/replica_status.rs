@@ -156,6 +156,7 @@ pub(crate) fn channel(row: &Row, at: &str) -> Result<Channel, MysqlError> {
         read_position: row.number("Read_Source_Log_Pos").unwrap_or(0),
         row_operations: 0,
         has_other_retry_options: !channel::has_retry_options(row),
+        lacks_tls_options: channel::lacks_tls_options(row),
         auto_position: row.is_on("Auto_Position"),
         delay: Duration::from_secs(row.number("SQL_Delay").unwrap_or(0)),
         until: row.text("Until_Condition").is_some_and(|condition| condition != "None"),

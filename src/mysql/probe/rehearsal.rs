@@ -13,7 +13,7 @@ use crate::mysql::connection::error::{MysqlError, code};
 use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{LazyConnection, Row, Target, ssl_options};
 use crate::mysql::replication::channel;
-use crate::mysql::replication::channel_options::ChannelOptions;
+use crate::mysql::replication::channel_options::{ChannelOptions, offers_tls};
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::SourceState;
 
@@ -75,6 +75,7 @@ impl LocalServer {
             accounts_version: format!("{incarnation}/{changes}"),
             purged: row.gtids("purged", connection.at())?,
             requires_tls: row.is_on("requires_tls"),
+            offers_tls: offers_tls(connection).await?,
             compression: row.text_or_empty("compression"),
         };
         Ok(Self {

@@ -23,6 +23,19 @@ pub(crate) fn has_retry_options(status: &Row) -> bool {
     status.number("Connect_Retry") == Some(1) && status.number("Source_Retry_Count") == Some(RETRY_COUNT.into())
 }
 
+/// Returns whether a `SHOW REPLICA STATUS` row shows a channel in clear text that names no TLS file.
+pub(crate) fn lacks_tls_options(status: &Row) -> bool {
+    const FILES: [&str; 4] = [
+        "Source_SSL_CA_File",
+        "Source_SSL_CA_Path",
+        "Source_SSL_Cert",
+        "Source_SSL_Key",
+    ];
+
+    let names_file = FILES.iter().any(|column| !status.text_or_empty(column).is_empty());
+    !status.is_on("Source_SSL_Allowed") && !status.is_on("Source_SSL_Verify_Server_Cert") && !names_file
+}
+
 /// A server's channels, without those of group replication.
 pub(crate) struct Channels {
     /// The `SHOW REPLICA STATUS` row of the channel that replicates within the cluster.

@@ -114,6 +114,13 @@ async fn setting_the_retry_options() {
 
 #[tokio::test]
 #[ignore = "needs servers"]
+async fn encrypting_the_channel() {
+    let in_clear_text = [ADOPTED[0], "CHANGE REPLICATION SOURCE TO SOURCE_SSL=0", ADOPTED[2]];
+    fail_each_step(&in_clear_text, |_, _| MysqlAction::EncryptChannel).await;
+}
+
+#[tokio::test]
+#[ignore = "needs servers"]
 async fn enabling_acknowledgements() {
     fail_each_step(&[], |_, _| MysqlAction::Acknowledge { on: true }).await;
 }

@@ -329,6 +329,7 @@ fn may_start_io_thread(action: &Action) -> bool {
             | MysqlKind::Fetch
             | MysqlKind::Acknowledge
             | MysqlKind::SetRetryOptions
+            | MysqlKind::EncryptChannel
             | MysqlKind::EnableWrites
     )
 }

@@ -190,6 +190,8 @@ pub struct Channel {
     pub row_operations: u64,
     /// `Connect_Retry` or `Source_Retry_Count` is not the agent's. MySQL's defaults are a minute, and ten tries in 9.x.
     pub has_other_retry_options: bool,
+    /// TLS is off, and none of its files is set. Turning it on would make MySQL use leftover files.
+    pub lacks_tls_options: bool,
     /// `Auto_Position`.
     pub auto_position: bool,
     /// `SQL_Delay` (`SOURCE_DELAY`).

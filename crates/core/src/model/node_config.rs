@@ -58,6 +58,8 @@ pub struct NodeConfig {
     pub heartbeat_timeout: Duration,
     /// `mysql.replication.user`.
     pub replication_user: String,
+    /// `mysql.replication.tls` is not `false`.
+    pub encrypts_replication: bool,
     /// `failover.failsafe`.
     pub failsafe: bool,
     /// `failover.fast_takeover`.

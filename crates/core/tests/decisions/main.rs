@@ -13,6 +13,7 @@ mod dispatcher;
 mod drain;
 mod durability;
 mod eligibility;
+mod encryption;
 mod eviction;
 mod failsafe;
 mod feeders;

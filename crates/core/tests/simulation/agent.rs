@@ -141,6 +141,7 @@ impl Agent {
             heartbeat_interval: ms(PROBE),
             heartbeat_timeout: ms(PROBE_LIMIT),
             replication_user: plan.account(id),
+            encrypts_replication: true,
             failsafe: true,
             fast_takeover: plan.fast_takeover.contains(&id),
             non_sync: plan.keys(id) != ReplicaKeys::Sync,

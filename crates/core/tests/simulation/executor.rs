@@ -376,6 +376,7 @@ impl World {
             }
             MysqlAction::DisconnectReplicas { .. } => panic!("server {i} has no unmanaged replicas"),
             MysqlAction::SetRetryOptions => panic!("server {i} has other retry options"),
+            MysqlAction::EncryptChannel => panic!("server {i} replicates in clear text"),
             // Simulated servers start with the plugins loaded.
             MysqlAction::LoadPlugins { .. } => panic!("server {i} lacks plugins"),
             MysqlAction::FlushBinaryLog

@@ -640,6 +640,7 @@ impl Mysqld {
                 read_position: self.received_bytes,
                 io_state: Default::default(),
                 has_other_retry_options: false,
+                lacks_tls_options: false,
                 row_operations: if self.relay.is_empty() {
                     0
                 } else {

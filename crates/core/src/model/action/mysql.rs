@@ -143,6 +143,8 @@ pub enum MysqlAction {
     /// Give a running channel the agent's retry and heartbeat options, and restart its IO thread. The source, the
     /// account and the relay log stay as they are.
     SetRetryOptions,
+    /// Turn TLS on for a running channel, and restart its IO thread. Turn it off again if the thread does not connect.
+    EncryptChannel,
     /// Configure source-side semi-sync to wait before every commit, without a timeout.
     AwaitAcknowledgements {
         /// The ack count. 0 disables semi-sync.
@@ -345,6 +347,7 @@ impl MysqlKind {
                 | Self::FollowSource
                 | Self::Acknowledge
                 | Self::SetRetryOptions
+                | Self::EncryptChannel
                 | Self::Fetch
                 | Self::LoadPlugins
         )
@@ -380,6 +383,7 @@ impl MysqlKind {
             Self::ReconcileNoOps => "inject empty transactions",
             Self::Acknowledge => "configure replica semi-sync",
             Self::SetRetryOptions => "set channel retry options",
+            Self::EncryptChannel => "encrypt the channel",
             Self::AwaitAcknowledgements => "configure source semi-sync",
             Self::ResetSemiSync => "reset source semi-sync",
             Self::ReleaseCommits => "release deadlocked commits",

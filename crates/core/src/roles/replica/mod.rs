@@ -6,6 +6,7 @@
 mod available;
 mod cascade;
 mod diverged;
+mod encryption;
 mod errors;
 mod heartbeats;
 mod phase;
@@ -107,6 +108,7 @@ fn run_phase(server: Available<'_>, replica: &mut Replica, local: &mut LocalStat
 
         // The channel acknowledges if it should, and delivers.
         Phase::SettingRetryOptions => retry_options::set(server).by(Rule::ChangeSource),
+        Phase::Encrypting => encryption::encrypt(server).by(Rule::ChangeSource),
         Phase::EnablingAcks(outcome) => steady::change_account_before(server, replica, outcome).by(Rule::ReconcileAcks),
         Phase::Reconnecting(outcome) => outcome.by(Rule::Reconnect),
         Phase::Broken(outcome) => outcome.by(Rule::ReplicationBroken),

@@ -5,7 +5,7 @@
 
 use super::available::Available;
 use super::state::Replica;
-use super::{diverged, errors, heartbeats, rejoining, repair, retry_options, source, stale_connection};
+use super::{diverged, encryption, errors, heartbeats, rejoining, repair, retry_options, source, stale_connection};
 use crate::decision::Outcome;
 use crate::durability::{acks, history};
 use crate::local_state::LocalState;
@@ -56,6 +56,8 @@ pub(super) enum Phase<'a> {
     FencingFormerPrimary,
     ChangingSource,
     SettingRetryOptions,
+    /// The channel is in clear text, although every member offers TLS.
+    Encrypting,
     EnablingAcks(Outcome),
     Reconnecting(Outcome),
     Broken(Outcome),
@@ -186,6 +188,9 @@ fn replicating<'a>(
     }
     if let Some(outcome) = errors::report(ctx, replica, upstream) {
         return Err(Phase::Broken(outcome));
+    }
+    if encryption::is_due(server) {
+        return Err(Phase::Encrypting);
     }
 
     Ok(Replicating(server))

@@ -4,14 +4,14 @@ use super::available::Available;
 use crate::decision::Outcome;
 use crate::eligibility::rehearsals;
 use crate::model::action::{MysqlAction, MysqlKind};
-use crate::model::facts::IoThread;
+use crate::model::facts::{Channel, IoThread};
 use crate::model::reason::Reason;
 use crate::model::records::{Progress, Role};
 use crate::retry;
 
 /// Returns whether the channel needs the options, and restarting its IO thread now risks nothing.
 pub(super) fn are_due(server: Available<'_>, reconnects_anyway: bool) -> bool {
-    let Available { ctx, upstream, .. } = server;
+    let ctx = server.ctx;
     let Some(channel) = ctx.channel().filter(|channel| channel.has_other_retry_options) else {
         return false;
     };
@@ -24,6 +24,13 @@ pub(super) fn are_due(server: Available<'_>, reconnects_anyway: bool) -> bool {
         return true;
     }
 
+    channel.io == IoThread::Yes && may_reconnect(server, channel)
+}
+
+/// Returns whether giving up the channel's working connection risks nothing.
+pub(super) fn may_reconnect(server: Available<'_>, channel: &Channel) -> bool {
+    let Available { ctx, upstream, .. } = server;
+
     // A connection can outlast its account or its certificate, so a new login must have been tried. Only the
     // configured account is, and the change to that one sets the options too.
     let configured_user = &ctx.view.config.replication_user;
@@ -34,7 +41,7 @@ pub(super) fn are_due(server: Available<'_>, reconnects_anyway: bool) -> bool {
     let can_log_in = own_record.is_some_and(|agent| rehearsals::between(&agent.record, upstream.name).is_none());
     let request = ctx.view.snapshot.switchover.present();
     let is_switching_over = request.is_some_and(|request| request.record.progress == Progress::Requested);
-    channel.io == IoThread::Yes && can_log_in && !is_switching_over
+    can_log_in && !is_switching_over
 }
 
 /// Sets the options.

@@ -226,6 +226,8 @@ pub struct SourceState {
     pub compression: String,
     /// `@@require_secure_transport`.
     pub requires_tls: bool,
+    /// Whether it accepts TLS connections.
+    pub offers_tls: bool,
     /// Why it could neither take over nor change its source, if so.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<Message>,
