@@ -113,6 +113,7 @@ async fn run_rules(config: &Config, path: &Path, report: &mut Report) {
         clock::clock(config, report, snapshot, &server.facts).await;
         promotion(config, report, snapshot).await;
         security::peers(config, report);
+        security::mysql_links(config, snapshot, report).await;
     }
 
     if let Some(server) = &mut server {

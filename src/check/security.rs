@@ -3,12 +3,14 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use futures_util::future::join_all;
+
 use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report, Verdict};
 use super::server::Server;
 use crate::config::{Config, SecretOrigin};
 use crate::local_server::directories::trusted_directories;
-use crate::local_server::target::files;
-use crate::mysql::connection::LazyConnection;
+use crate::local_server::target::{files, own_target};
+use crate::mysql::connection::{LazyConnection, within};
 use crate::mysql::probe::certificate::Loaded;
 use crate::operations::session::Tree;
 use crate::os::files::private::foreign_parent;
@@ -16,6 +18,7 @@ use crate::store;
 use mysql_ha_core::findings;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::platform::Platform;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 const SECONDS_PER_DAY: i64 = 86_400;
 /// The permission bit that lets all users read a file.
@@ -26,6 +29,7 @@ pub(super) fn host(config: &Config, path: &Path, report: &mut Report) {
     secrets(config, path, report);
     directories(config, report);
     certificates(config, report);
+    zookeeper_link(config, report);
     // A container finishes its rotation automatically, and `status` shows the progress.
     if store::platform(config) == Platform::Host
         && let Some(unfinished) = findings::unfinished_rotation(&config.rotation())
@@ -153,15 +157,17 @@ pub(super) async fn replication(config: &Config, report: &mut Report, server: &m
     let agents_use_tls = config.mysql.tls().is_some();
 
     match config.mysql.replication.tls {
-        None if requires_tls && (has_plain_channel || !agents_use_tls) => report.fail(
+        None if requires_tls && has_plain_channel => report.fail(
             RULE,
-            "require_secure_transport=ON, but replication or the agents connect without TLS",
-            "set mysql.tls.ca_file and mysql.replication.tls: true on all hosts",
+            "require_secure_transport=ON, but replication connects without TLS",
+            "set mysql.replication.tls: true on all hosts",
         ),
-        None => report.pass(
+        None | Some(true) if has_plain_channel => report.warn(
             RULE,
-            "each channel keeps its TLS options (mysql.replication.tls is not set)",
+            "this server replicates in clear text",
+            "the agent turns TLS on once every member offers it; see docs/guides/tls.md#close-the-clear-links",
         ),
+        None => report.pass(RULE, "this server has no channel in clear text"),
         Some(false) if requires_tls => report.fail(
             RULE,
             "replicas cannot connect: require_secure_transport=ON, but mysql.replication.tls is false",
@@ -183,6 +189,58 @@ pub(super) async fn replication(config: &Config, report: &mut Report, server: &m
             "replication uses TLS and verifies the source's certificate against ssl_ca",
         ),
     }
+}
+
+/// Warns about a connection to ZooKeeper in clear text, unless the owner has asked for that.
+fn zookeeper_link(config: &Config, report: &mut Report) {
+    const RULE: &str = "zookeeper-tls";
+
+    if config.zookeeper.tls().is_some() {
+        return report.pass(RULE, "the connections to ZooKeeper use TLS");
+    }
+    if config.zookeeper.clear_text {
+        return report.pass(
+            RULE,
+            "the connections to ZooKeeper are in clear text (zookeeper.clear_text)",
+        );
+    }
+
+    let problem = match config.zookeeper.auth() {
+        Some(_) => "the connections to ZooKeeper are in clear text, including its password",
+        None => "the connections to ZooKeeper are in clear text",
+    };
+    let hint = "follow docs/guides/tls.md#close-the-clear-links, or set zookeeper.clear_text: true";
+    report.warn(RULE, problem, hint);
+}
+
+/// Names the members that the agent reaches in clear text. Other rules report those that it cannot reach.
+pub(super) async fn mysql_links(config: &Config, snapshot: &ClusterSnapshot, report: &mut Report) {
+    const RULE: &str = "mysql-tls";
+    if config.mysql.tls().is_some() || config.mysql.replication.tls == Some(false) {
+        return;
+    }
+
+    let is_in_clear_text = async |address: &str| {
+        let mut conn = LazyConnection::new(own_target(config).at(address).ok()?);
+        let sql = "SHOW SESSION STATUS LIKE 'Ssl_cipher'";
+        let row = within(QUERY_TIMEOUT, address, conn.row(sql, QUERY_TIMEOUT))
+            .await
+            .ok()?;
+        Some(row.text_or_empty("Value").is_empty())
+    };
+    let agents = &snapshot.agents;
+    let results = join_all(agents.values().map(|agent| is_in_clear_text(&agent.record.address))).await;
+
+    let names = agents.keys().zip(results).filter(|(_, result)| *result == Some(true));
+    let names = Vec::from_iter(names.map(|(name, _)| name.as_str())).join(", ");
+    if names.is_empty() {
+        return report.pass(RULE, "the agent uses TLS to each member that answers");
+    }
+    report.warn(
+        RULE,
+        format!("the agent connects to {names} in clear text"),
+        "give mysqld there an X.509 v3 certificate and TLS 1.2 or 1.3, and run ALTER INSTANCE RELOAD TLS",
+    );
 }
 
 /// Warns if anyone can change the member list, or pose as a member.

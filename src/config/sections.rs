@@ -142,6 +142,9 @@ pub struct ZooKeeper {
     pub op_timeout: Duration,
     pub(super) auth: Auth,
     tls: Tls,
+    /// Whether the owner accepts connections without TLS.
+    #[serde(deserialize_with = "value::flag")]
+    pub clear_text: bool,
 }
 
 impl ZooKeeper {
@@ -284,7 +287,7 @@ pub struct Replication {
     /// Its password, of at most 32 bytes.
     #[serde(skip_deserializing)]
     pub password: Secret,
-    /// Whether replicas connect with TLS. `None` keeps each channel's own setting.
+    /// Whether replicas connect with TLS. `None` turns it on if every member offers it.
     #[serde(deserialize_with = "value::flag")]
     pub tls: Option<bool>,
 }
