@@ -1,4 +1,4 @@
-//! The cluster's certificate authority, for `init --tls`. The certificates that mysqld generates name no host and have
+//! The cluster's certificate authority. The certificates that mysqld generates name no host and have
 //! a different issuer on each server, so they cannot identify a member.
 
 use std::path::Path;
@@ -11,6 +11,7 @@ use rustls::pki_types::pem::PemObject;
 
 use crate::config::sections::Mysql;
 use crate::mysql::probe::certificate::Validity;
+use crate::os::mysqld::datadir;
 
 /// In seconds.
 const DAY: i64 = 24 * 60 * 60;
@@ -81,14 +82,16 @@ fn issuer_name(certificate: &str) -> Option<String> {
     String::from_utf8(name.to_vec()).ok()
 }
 
-/// Issues a certificate for a server. It does not outlast the CA, so its own expiry is the only one to monitor.
-pub(crate) fn issue(ca: &Identity, server: &Mysql) -> Result<Identity, rcgen::Error> {
+fn issuer(ca: &Identity) -> Result<Issuer<'static, KeyPair>, rcgen::Error> {
     let name = issuer_name(&ca.certificate).ok_or(rcgen::Error::CouldNotParseCertificate)?;
-    let issuer = Issuer::new(authority(&name), KeyPair::from_pem(&ca.key)?);
+    Ok(Issuer::new(authority(&name), KeyPair::from_pem(&ca.key)?))
+}
 
-    let host = &server.advertise.host;
-    let mut names = vec![host.clone()];
-    names.extend_from_slice(&server.tls.extra_names);
+/// Issues a certificate for `host`, `extra_names` and the loopback names. It does not outlast the CA, so its own expiry
+/// is the only one to monitor.
+pub(crate) fn issue(ca: &Identity, host: &str, extra_names: &[String]) -> Result<Identity, rcgen::Error> {
+    let mut names = vec![host.to_owned()];
+    names.extend_from_slice(extra_names);
     names.extend(LOOPBACK.map(str::to_owned));
     names.sort();
     names.dedup();
@@ -103,9 +106,51 @@ pub(crate) fn issue(ca: &Identity, server: &Mysql) -> Result<Identity, rcgen::Er
 
     let key = generate_key()?;
     Ok(Identity {
-        certificate: params.signed_by(&key, &issuer)?.pem(),
+        certificate: params.signed_by(&key, &issuer(ca)?)?.pem(),
         key: key.serialize_pem(),
     })
+}
+
+/// Issues a certificate for the mysqld with `datadir`. Its chain also leads to the CA that mysqld has generated, so
+/// that clients which trust that one keep working.
+pub(crate) fn issue_for_mysqld(ca: &Identity, server: &Mysql, datadir: &Path) -> Result<Identity, rcgen::Error> {
+    let mut identity = issue(ca, &server.advertise.host, &server.tls.extra_names)?;
+    if let Some(generated) = generated_authority(datadir) {
+        identity.certificate += &cross_sign(ca, &generated)?;
+    }
+    Ok(identity)
+}
+
+/// Returns a certificate with the name and the key of `ca`, signed by `other`.
+fn cross_sign(ca: &Identity, other: &Identity) -> Result<String, rcgen::Error> {
+    let name = issuer_name(&ca.certificate).ok_or(rcgen::Error::CouldNotParseCertificate)?;
+    let mut params = authority(&name);
+    set_validity(
+        &mut params,
+        expiry(&ca.certificate).ok_or(rcgen::Error::CouldNotParseCertificate)?,
+    );
+    Ok(params.signed_by(&KeyPair::from_pem(&ca.key)?, &issuer(other)?)?.pem())
+}
+
+/// Returns the CA that mysqld has generated in `datadir`, if it has its key and outlasts a new certificate.
+pub(crate) fn generated_authority(datadir: &Path) -> Option<Identity> {
+    let ca = Identity {
+        certificate: datadir::pem(datadir, "ca.pem")?,
+        key: datadir::pem(datadir, "ca-key.pem")?,
+    };
+
+    let is_generated = issuer_name(&ca.certificate)?.ends_with("_Auto_Generated_CA_Certificate");
+    let lasts = expiry(&ca.certificate)? > Timestamp::now().as_second() + LIFETIME;
+    (is_generated && lasts && issuer(&ca).is_ok()).then_some(ca)
+}
+
+/// Returns the content of mysqld's `ssl_ca`: the cluster's `cas`, and the CA that mysqld has generated. mysqld refuses
+/// a client whose certificate it cannot verify, even if the account needs none.
+pub(crate) fn trusted_by_mysqld(cas: &str, datadir: &Path) -> String {
+    match generated_authority(datadir) {
+        Some(generated) => format!("{}\n{}", cas.trim_end(), generated.certificate),
+        None => cas.to_owned(),
+    }
 }
 
 /// Returns whether `init` or `rotate` wrote the certificate at `path`.
@@ -127,20 +172,17 @@ mod tests {
 
     #[test]
     fn a_certificate_expires_and_never_outlasts_its_ca() {
-        let text = "cluster: c\nname: db1\nzookeeper: {hosts: ['zk:1']}\nfailover: {durability: async}\n\
-                    mysql: {user: a, password: a, advertise: 'db1:3306', replication: {user: r, password: r}}\n";
-        let server = crate::config::parse(text, "", &|_| None).unwrap().mysql;
         let now = Timestamp::now().as_second();
         let days = |identity: &Identity| (expiry(&identity.certificate).unwrap() - now) / DAY;
         let mut ca = create("c").unwrap();
-        assert_eq!((days(&ca), days(&issue(&ca, &server).unwrap())), (3650, 730));
+        assert_eq!((days(&ca), days(&issue(&ca, "db1", &[]).unwrap())), (3650, 730));
         assert_eq!(
-            issuer_name(&issue(&ca, &server).unwrap().certificate).as_deref(),
+            issuer_name(&issue(&ca, "db1", &[]).unwrap().certificate).as_deref(),
             Some("c CA")
         );
         let mut params = authority("c CA");
         set_validity(&mut params, now + 9 * DAY);
         ca.certificate = params.self_signed(&KeyPair::from_pem(&ca.key).unwrap()).unwrap().pem();
-        assert_eq!(days(&issue(&ca, &server).unwrap()), 9);
+        assert_eq!(days(&issue(&ca, "db1", &[]).unwrap()), 9);
     }
 }

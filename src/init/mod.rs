@@ -362,10 +362,12 @@ fn read_file(path: &Path, backup: Option<&Backup>) -> Option<String> {
 fn issue_certificate(draft: &Draft, config: &Config, server: &Server) -> Result<Option<Tls>, rcgen::Error> {
     let Some(ca) = &draft.authority else { return Ok(None) };
 
-    let current = Path::new(server.variable("datadir")).join(&server.certificate);
+    let datadir = Path::new(server.variable("datadir"));
+    let current = datadir.join(&server.certificate);
     Ok(Some(Tls {
         ca: ca.certificate.clone(),
-        identity: authority::issue(ca, &config.mysql)?,
+        server_cas: authority::trusted_by_mysqld(&ca.certificate, datadir),
+        identity: authority::issue_for_mysqld(ca, &config.mysql, datadir)?,
         has_certificate: current.is_file() && !authority::is_auto_generated(&current),
     }))
 }

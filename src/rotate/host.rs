@@ -16,7 +16,7 @@ use super::pending::FORMS;
 use super::progress::Progress;
 use super::sites;
 use crate::config::{self, Config, Secret, SecretOrigin};
-use crate::init::apply;
+use crate::init::{apply, authority};
 use crate::local_server::fingerprint;
 use crate::local_server::target::own_target;
 use crate::mysql::admin::leave;
@@ -189,7 +189,12 @@ impl<'a> Host<'a> {
 
     /// Sets the CAs that the agent and the replication channel trust. Both read them for each connection.
     pub(super) fn trust(&self, datadir: &str, certificates: &str) -> Result<(), Message> {
-        write(&Path::new(datadir).join(rotation::CA_FILE), certificates, 0o644)?;
+        let datadir = Path::new(datadir);
+        write(
+            &datadir.join(rotation::CA_FILE),
+            &authority::trusted_by_mysqld(certificates, datadir),
+            0o644,
+        )?;
         write(&self.ca_file(), certificates, 0o644)
     }
 

@@ -227,7 +227,8 @@ fn write_certificate(host: &Host<'_>, pending: &Pending, datadir: &str) -> Resul
     let mut mysql = host.config.mysql.clone();
     let extra_names = pending.settings.list("mysql.tls.extra_names");
     mysql.tls.extra_names.extend(extra_names);
-    let identity = authority::issue(&ca, &mysql).map_err(|error| format!("cannot issue a certificate: {error}"))?;
+    let identity = authority::issue_for_mysqld(&ca, &mysql, Path::new(datadir))
+        .map_err(|error| format!("cannot issue a certificate: {error}"))?;
 
     write(&key_file, &identity.key, 0o600)?;
     write(&certificate_file, &identity.certificate, 0o644)?;

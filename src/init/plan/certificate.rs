@@ -33,7 +33,12 @@ impl Plan {
             certificate,
             0o644,
         );
-        self.write("the cluster's CA", in_datadir(input, CA_FILE), tls.ca.clone(), 0o644);
+        self.write(
+            "the cluster's CA",
+            in_datadir(input, CA_FILE),
+            tls.server_cas.clone(),
+            0o644,
+        );
         self.add("use that certificate for new TLS connections", Action::UseCertificate);
         Ok(())
     }

@@ -132,6 +132,8 @@ pub(crate) struct Backup {
 pub(crate) struct Tls {
     /// The certificate of the cluster's CA.
     pub ca: String,
+    /// The content of mysqld's `ssl_ca`.
+    pub server_cas: String,
     /// A new certificate for this server.
     pub identity: Identity,
     /// Whether the server uses a certificate that mysqld did not generate.

@@ -186,6 +186,7 @@ impl Host {
             secrets: (is_new && args.join.is_none() && read(&secrets_path(path)).is_none()).then(|| text.clone()),
             tls: self.has_certificate.map(|has_certificate| Tls {
                 ca: self.ca.to_owned(),
+                server_cas: self.ca.to_owned(),
                 identity,
                 has_certificate,
             }),

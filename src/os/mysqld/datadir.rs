@@ -183,6 +183,14 @@ fn uuid_in(datadir: &File) -> Option<String> {
     None
 }
 
+/// Returns the text of the certificate or key `name`, or `None` unless it is a small regular file.
+pub(crate) fn pem(datadir: &Path, name: &str) -> Option<String> {
+    const MAX_BYTES: u64 = 64 << 10;
+
+    let datadir = untrusted::directory(datadir).ok()?;
+    RegularFile::find(datadir, name.as_ref()).ok()?.text(MAX_BYTES).ok()
+}
+
 /// Deletes `auto.cnf` if it contains `uuid`, so that the running server generates a new UUID at its next start.
 ///
 /// # Errors
