@@ -3,14 +3,15 @@
 use std::net::IpAddr;
 use std::path::Path;
 
-use super::layout;
 use super::observe::{self, LOCK_WAIT, unreachable};
 use super::options::Options;
 use super::repair::Repairer;
 use super::settings::{Draft, Settings, replication_user};
+use super::{authority, layout};
 use crate::config::{self, Config, HostPort};
 use crate::local_server::mysqld;
 use crate::mysql::admin::provision::Server;
+use crate::mysql::connection::dialect::Version;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Connection, STATEMENT_TIMEOUT, Target};
 use crate::os::runtime::exit::{Exit, SubcommandError, refused, usage};
@@ -89,10 +90,33 @@ pub(super) async fn inspect(args: &Options, path: &Path, draft: &mut Draft) -> R
         unit,
     };
     if !draft.exists {
+        if draft.wants_authority && can_replace_certificate(&local.server) {
+            draft.add_authority(path).map_err(usage)?;
+        }
         fill_host_settings(&mut draft.settings, &local, path);
         local.config = draft.settings.config().map_err(usage)?;
     }
     Ok(local)
+}
+
+/// Returns whether every client that accepts the server's certificate would accept one from the cluster's CA too.
+fn can_replace_certificate(server: &Server) -> bool {
+    /// The first version that sends the chain in `ssl_cert`.
+    const SENDS_CHAIN: Version = Version(8, 0, 30);
+
+    if server.verifies_clients || server.variable("tls_version").is_empty() {
+        return false;
+    }
+
+    let datadir = Path::new(server.variable("datadir"));
+    let current = datadir.join(&server.certificate);
+    // One of ours has come with a backup of another cluster.
+    if server.certificate.is_empty() || authority::is_issued(&server.certificate) {
+        return true;
+    }
+
+    let sends_chain = Version::parse(server.variable("version")) >= Some(SENDS_CHAIN);
+    authority::is_auto_generated(&current) && sends_chain && authority::generated_authority(datadir).is_some()
 }
 
 /// Validates the options before the server is contacted, with placeholders for the two keys that are decided later.

@@ -9,6 +9,7 @@ pub(crate) struct Options {
     pub zookeeper: Vec<String>,
     pub replicas: Vec<String>,
     pub tls: bool,
+    pub keep_certificates: bool,
     pub share: Option<PathBuf>,
     pub bootstrap: bool,
     pub restore: bool,

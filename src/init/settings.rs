@@ -227,6 +227,8 @@ pub(super) struct Draft {
     /// The content of a new secrets file, if the passwords were just generated.
     pub secrets: Option<String>,
     pub authority: Option<Identity>,
+    /// Whether this is a new cluster whose owner has said nothing about its certificates.
+    pub wants_authority: bool,
 }
 
 impl Draft {
@@ -266,6 +268,7 @@ impl Draft {
             exists: true,
             secrets: None,
             authority: secrets.or(share).as_ref().and_then(Settings::authority),
+            wants_authority: false,
         })
     }
 
@@ -306,14 +309,17 @@ impl Draft {
 
         let authority = match inherited {
             Some(inherited) => inherited.authority(),
-            None if args.tls => {
-                Some(authority::create(cluster).map_err(|error| format!("cannot create a CA: {error}"))?)
-            }
+            None if args.tls => Some(create_authority(cluster)?),
             None => None,
         };
         if authority.is_some() {
             settings.use_authority(path);
         }
+
+        let has_chosen = args.keep_certificates
+            || settings.0.contains_key("mysql.tls.ca_file")
+            || settings.0.get("mysql.replication.tls") == Some(&false.into());
+        let wants_authority = inherited.is_none() && !has_chosen;
 
         let mut new_secrets = None;
         if secrets.is_none() {
@@ -324,7 +330,17 @@ impl Draft {
             exists: false,
             secrets: new_secrets,
             authority,
+            wants_authority,
         })
+    }
+
+    /// Gives a new cluster its own CA, as `--tls` does. `path` is the configuration file.
+    pub(super) fn add_authority(&mut self, path: &Path) -> Result<(), Message> {
+        let authority = create_authority(self.settings.text("cluster").unwrap_or_default())?;
+        self.settings.use_authority(path);
+        self.secrets = Some(generate_secrets(&mut self.settings, Some(&authority))?);
+        self.authority = Some(authority);
+        Ok(())
     }
 
     /// Returns the content of `agent.yaml`, unless it exists.
@@ -337,6 +353,10 @@ impl Draft {
         }
         Some(format!("{SIGNATURE}{HEADER}{}", self.settings.yaml()))
     }
+}
+
+pub(super) fn create_authority(name: &str) -> Result<Identity, Message> {
+    authority::create(name).map_err(|error| format!("cannot create a CA: {error}").into())
 }
 
 /// Fails if the file of `--share` has other passwords than this host's `secrets`.
@@ -377,7 +397,7 @@ fn check_ca_key_is_present(secrets: &Settings, path: &Path) -> Result<(), Messag
 
     if is_agent_yaml && uses_our_ca && secrets.authority().is_none() {
         return Err(
-            Message::new("this cluster uses --tls, and a member's agent.yaml lacks the CA's key")
+            Message::new("this cluster has its own CA, and a member's agent.yaml lacks the CA's key")
                 .with_hint("join with agent.secrets from the host that ran the first init or the last rotate"),
         );
     }

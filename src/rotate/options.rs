@@ -30,7 +30,7 @@ pub enum Rotated {
     Replication,
     /// The password of zookeeper.auth.user
     Zookeeper,
-    /// The CA of 'init --tls'; clients that verify the server need the new one
+    /// The CA that 'init' created; clients that verify the server need the new one
     Ca,
     /// The servers' certificates, which every rotation renews
     Certificates,

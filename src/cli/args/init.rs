@@ -9,7 +9,7 @@ use crate::init;
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
-  mysql-ha-agent init --cluster orders --zookeeper zk1,zk2,zk3 --replicas db2,db3 --tls
+  mysql-ha-agent init --cluster orders --zookeeper zk1,zk2,zk3 --replicas db2,db3
   mysql-ha-agent init --join agent.secrets";
 
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
@@ -28,11 +28,15 @@ pub struct InitArgs {
     #[arg(long, value_name = "NAMES", value_delimiter = ',', help_heading = "First host")]
     pub replicas: Vec<String>,
 
-    /// Create a CA, and replace each mysqld's auto-generated TLS certificate
+    /// Insist on certificates from a new CA, with which the members verify each other
     ///
-    /// Members then verify each other. Clients that verify the old certificate need the new CA.
+    /// They are the default, unless clients may rely on this server's own certificate.
     #[arg(long, help_heading = "First host")]
     pub tls: bool,
+
+    /// Create no CA; the members then use TLS without verifying each other
+    #[arg(long, conflicts_with_all = ["tls", "share", "join"], help_heading = "First host")]
+    pub keep_certificates: bool,
 
     /// Take the passwords and the CA from another cluster's secrets file, to become its standby
     #[arg(long, value_name = "FILE", conflicts_with_all = ["tls", "join"], requires = "zookeeper")]
@@ -87,6 +91,7 @@ impl InitArgs {
             zookeeper,
             replicas,
             tls,
+            keep_certificates,
             share,
             bootstrap,
             restore,
@@ -104,6 +109,7 @@ impl InitArgs {
             zookeeper,
             replicas,
             tls,
+            keep_certificates,
             share,
             bootstrap,
             restore,

@@ -18,7 +18,7 @@ pub struct RotateArgs {
     #[arg(long, value_name = "SECRETS", value_delimiter = ',', conflicts_with_all = ["join", "finish"])]
     pub only: Vec<Rotated>,
 
-    /// Also turn on TLS, as 'init --tls' does for a new cluster
+    /// Also create a CA with which the members verify each other, as 'init' does for a new cluster
     #[arg(long, conflicts_with_all = ["join", "finish"])]
     pub tls: bool,
 

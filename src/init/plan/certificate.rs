@@ -84,12 +84,14 @@ fn needs_certificate(input: &Input<'_>, tls: &Tls, role: Role) -> Result<bool, M
 
     if tls.has_certificate || input.server.verifies_clients {
         let hint = if input.args.join.is_some() {
-            "this cluster uses --tls, so return this server to the certificate that mysqld generated"
+            "return this server to the certificate that mysqld generated, or see \"Your own certificates\" in \
+             docs/guides/tls.md"
         } else {
             "use those instead of --tls, with --set mysql.tls.ca_file=PATH --set mysql.replication.tls=true"
         };
         return Err(
-            Message::new("--tls would replace certificates that this server's clients may rely on").with_hint(hint),
+            Message::new("the cluster's CA would replace certificates that this server's clients may rely on")
+                .with_hint(hint),
         );
     }
     Ok(true)

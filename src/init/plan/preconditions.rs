@@ -12,6 +12,7 @@ pub(super) fn check(input: &Input<'_>, role: Role) -> Result<(), Message> {
     check_config_allows_role(input, role)?;
     check_startup_options(input)?;
     check_degrading_is_chosen(input, role)?;
+    check_tls_is_available(input)?;
 
     let can_restart_agent = input.units().is_some();
     if input.needs_restart() && input.is_agent_running() && !can_restart_agent {
@@ -66,6 +67,20 @@ fn check_degrading_is_chosen(input: &Input<'_>, role: Role) -> Result<(), Messag
     };
     let replicas = input.args.replicas.len().max(input.server.replicas);
     input.config.check_degrading_is_chosen(replicas, set)
+}
+
+/// Refuses to write a configuration for a server that cannot encrypt, unless the owner asks for clear text.
+fn check_tls_is_available(input: &Input<'_>) -> Result<(), Message> {
+    let is_disabled = input.server.variables.get("tls_version").is_some_and(String::is_empty);
+    if !is_disabled || input.agent_yaml.is_none() || input.config.mysql.replication.tls == Some(false) {
+        return Ok(());
+    }
+
+    Err(
+        Message::new("this server has TLS disabled, so its rows would cross the network in clear text")
+            .with_hint("set tls_version=TLSv1.2,TLSv1.3, and run ALTER INSTANCE RELOAD TLS")
+            .with_hint("or start the cluster with --set mysql.replication.tls=false"),
+    )
 }
 
 /// Fails if mysqld must restart with other options. The error lists all of them, so that one restart is enough.
