@@ -278,6 +278,16 @@ async fn restore_command(config: &Config, args: &RestoreArgs, out: &Printer) -> 
 }
 
 async fn init_command(cli: &Cli, args: &InitArgs, out: &Printer) -> Result<ExitCode, SubcommandError> {
+    if let Some(options) = args.ensemble_options() {
+        let outcome = crate::init::ensemble::init(&options, &cli.config, out).await?;
+        let exit = if outcome.unfinished.is_some() {
+            Exit::No
+        } else {
+            Exit::Done
+        };
+        return Ok(out.show(&outcome, &init::ensemble_text(&outcome, args.dry_run), exit));
+    }
+
     let outcome = crate::init::init(&args.options(), &cli.config, out).await?;
     Ok(out.show(&outcome, &init::text(&outcome), outcome.exit()))
 }

@@ -157,6 +157,11 @@ impl ZooKeeper {
     pub fn tls(&self) -> Option<&Tls> {
         self.tls.if_enabled()
     }
+
+    /// Replaces `zookeeper.tls.ca_file`.
+    pub(crate) fn trust(&mut self, ca_file: PathBuf) {
+        self.tls.ca_file = ca_file;
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]

@@ -7,6 +7,7 @@
 pub(crate) mod apply;
 pub(crate) mod authority;
 mod backup;
+pub(crate) mod ensemble;
 mod existing;
 pub(crate) mod layout;
 mod local;
@@ -120,7 +121,19 @@ pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -
     // Only checks that no other user can have written to them.
     private_directories(&local.config)?;
 
-    let mut tree = session::open(&local.config).await?;
+    // The ensemble's CA is written only with the other files.
+    let missing_ca = setup
+        .draft
+        .ensemble_ca
+        .as_deref()
+        .filter(|_| !ensemble::ca_path(path).exists());
+    let missing_ca = observe::load_ca(missing_ca).map_err(usage)?;
+    let mut session_config = local.config.clone();
+    if let Some(file) = &missing_ca {
+        session_config.zookeeper.trust(observe::path_of(file));
+    }
+
+    let mut tree = session::open(&session_config).await?;
     let cluster = tree.now();
     session::check_not_restoring(&cluster, &local.config.name)?;
     check_zookeeper(&local.config, &tree, &cluster).await?;
@@ -228,6 +241,7 @@ impl Planner<'_> {
             secrets: draft.secrets.clone(),
             is_corrected: self.setup.is_corrected,
             tls,
+            ensemble_ca: draft.ensemble_ca.clone(),
             server: &local.server,
             backup: backup.as_ref().map(|backup| (backup, &restored_server)),
             accounts,
@@ -384,20 +398,23 @@ fn describe(config: &Config, server: &Server, plan: &Plan) -> String {
         Role::Member => "is a member of",
     };
 
-    let steps: String = (1..)
-        .zip(&plan.steps)
-        .map(|(number, step)| format!("{number:>4}. {}\n", step.text))
-        .collect();
-    let steps = if steps.is_empty() {
-        "Nothing to change.\n".to_owned()
-    } else {
-        format!("Plan:\n{steps}")
-    };
-
+    let steps = describe_steps(&Vec::from_iter(plan.steps.iter().map(|step| step.text.clone())));
     format!(
         "{name} (MySQL {version} at {address}) {role} the cluster '{}'.\n\n{steps}",
         config.cluster
     )
+}
+
+fn describe_steps(steps: &[String]) -> String {
+    if steps.is_empty() {
+        return "Nothing to change.\n".to_owned();
+    }
+
+    let lines: String = (1..)
+        .zip(steps)
+        .map(|(number, step)| format!("{number:>4}. {step}\n"))
+        .collect();
+    format!("Plan:\n{lines}")
 }
 
 /// Runs the steps in order, and then waits for the member to join. Stops at the first step that fails.

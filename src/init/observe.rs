@@ -13,7 +13,7 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use super::layout::{self, Units};
 use super::plan::{Account, Input, Systemd, WantedAccount, is_same_host};
 use super::settings::{SIGNATURE, Settings, replication_user};
-use crate::config::{Config, Secret};
+use crate::config::{Config, HostPort, Secret};
 use crate::local_server::target::{account, own_target};
 use crate::mysql::admin::clone_checks;
 use crate::mysql::admin::grants;
@@ -41,7 +41,7 @@ pub(crate) const CONTAINER_ROOT_PASSWORD: &str = "/var/lib/mysql-ha-agent/config
 /// The permission bit that lets all users read a file.
 const WORLD_READABLE: u32 = 0o004;
 
-fn read_optional(path: &Path) -> Result<Option<String>, Message> {
+pub(super) fn read_optional(path: &Path) -> Result<Option<String>, Message> {
     match std::fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -79,8 +79,8 @@ fn parse(path: &Path, text: &str) -> Result<Settings, Message> {
     Settings::parse(text).map_err(|why| why.context(path.display()))
 }
 
-/// Reads the file of `--join`, which may be a pipe.
-pub(crate) fn secrets(path: &Path) -> Result<Settings, Message> {
+/// Reads a file with secrets that the operator has copied. It may be a pipe.
+pub(super) fn private_settings(path: &Path) -> Result<Settings, Message> {
     if std::fs::metadata(path).is_ok_and(|file| file.is_file() && file.permissions().mode() & WORLD_READABLE != 0) {
         return Err(Message::new(format!("{} is readable by all users", path.display()))
             .with_hint(format!("chmod 600 {}", path.display())));
@@ -93,7 +93,19 @@ pub(crate) fn secrets(path: &Path) -> Result<Settings, Message> {
         read_required(path)?
     };
 
-    let secrets = parse(path, &text)?;
+    parse(path, &text)
+}
+
+/// Reads a cluster's secrets from the file of `--join`.
+pub(crate) fn secrets(path: &Path) -> Result<Settings, Message> {
+    let secrets = private_settings(path)?;
+    if !secrets.list("servers").is_empty() {
+        let problem = format!(
+            "{} has the secrets of ZooKeeper's ensemble, not of a cluster",
+            path.display()
+        );
+        return Err(Message::new(problem).with_hint("use agent.secrets, or add --ensemble"));
+    }
     if secrets.text("cluster").is_none() {
         return Err(
             Message::new(format!("{} is empty or is not a secrets file", path.display())).with_hint(
@@ -162,10 +174,9 @@ pub(super) fn name_and_host(entry: &str) -> (&str, &str) {
     entry.split_once('=').unwrap_or((entry, entry))
 }
 
-/// Fails unless every ZooKeeper server and this server's own address resolve.
-pub(super) async fn resolve_config(config: &Config) -> Result<(), Message> {
-    // The other ZooKeeper servers would hide a typo until one of them fails.
-    for host in config.zookeeper.hosts.iter().map(ToString::to_string) {
+/// Fails unless every ZooKeeper server resolves. The others would hide a typo until one of them fails.
+pub(super) async fn resolve_zookeeper(hosts: &[HostPort]) -> Result<(), Message> {
+    for host in hosts.iter().map(ToString::to_string) {
         if let Err(error) = tokio::net::lookup_host(&host).await {
             return Err(
                 Message::new(format!("cannot resolve the ZooKeeper server {host}: {error}"))
@@ -173,6 +184,12 @@ pub(super) async fn resolve_config(config: &Config) -> Result<(), Message> {
             );
         }
     }
+    Ok(())
+}
+
+/// Fails unless every ZooKeeper server and this server's own address resolve.
+pub(super) async fn resolve_config(config: &Config) -> Result<(), Message> {
+    resolve_zookeeper(&config.zookeeper.hosts).await?;
 
     let own = &config.mysql.advertise.host;
     if !resolves(own).await {
@@ -313,7 +330,7 @@ async fn check_login(name: &str, target: &Target, hints_if_denied: &[String]) ->
 }
 
 /// Puts the CA's certificate, if there is one, into a file in memory.
-fn load_ca(certificate: Option<&str>) -> Result<Option<std::fs::File>, Message> {
+pub(super) fn load_ca(certificate: Option<&str>) -> Result<Option<std::fs::File>, Message> {
     let file = certificate.map(in_memory).transpose();
     file.map_err(|error| Message::new(format!("cannot load the CA: {error}")))
 }

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use serde_yaml::{Mapping, Value};
 
 use super::authority::{self, Identity};
+use super::ensemble;
 use super::options::Options;
 use crate::config::{self, Config, ConfigError, HostPort, keys};
 use mysql_ha_core::model::message::Message;
@@ -39,13 +40,16 @@ const PASSWORDS: [&str; 3] = [
     "mysql.replication.password",
 ];
 
-const DEFAULT_ZOOKEEPER_PORT: u16 = 2181;
+pub(super) const DEFAULT_ZOOKEEPER_PORT: u16 = 2181;
 
 /// The beginning of an `agent.yaml` that `init` wrote.
 pub(super) const SIGNATURE: &str = "# Written by `mysql-ha-agent init`";
 
 pub(crate) const CA_CERTIFICATE: &str = "authority.certificate";
 pub(crate) const CA_KEY: &str = "authority.key";
+/// The certificate of the CA that `init --ensemble` has created.
+const ENSEMBLE_CA: &str = "ensemble.certificate";
+const ZOOKEEPER_CA_FILE: &str = "zookeeper.tls.ca_file";
 
 /// Configuration values by dotted key. Has no `Debug`, because it holds passwords.
 #[derive(Clone, Default, PartialEq)]
@@ -99,6 +103,27 @@ impl Settings {
     pub(crate) fn use_authority(&mut self, path: &Path) {
         self.set("mysql.tls.ca_file", path.with_extension("ca.pem").display().to_string());
         self.set("mysql.replication.tls", true);
+    }
+
+    /// Makes the agent use TLS with the ensemble's CA. `path` is the configuration file.
+    fn use_ensemble_ca(&mut self, path: &Path) {
+        self.set(ZOOKEEPER_CA_FILE, ensemble::ca_path(path).display().to_string());
+    }
+
+    /// Returns the content of the ensemble's CA file beside the configuration at `path`, if these settings use that.
+    fn ensemble_ca(&self, path: &Path) -> Option<String> {
+        let file = ensemble::ca_path(path);
+        if Path::new(self.text(ZOOKEEPER_CA_FILE)?) != file {
+            return None;
+        }
+        std::fs::read_to_string(file).ok()
+    }
+
+    /// Adds the ensemble's CA to these secrets, so that a joining host needs no other file.
+    pub(crate) fn include_ensemble_ca(&mut self, path: &Path) {
+        if let Some(ca) = self.ensemble_ca(path) {
+            self.set(ENSEMBLE_CA, ca);
+        }
     }
 
     pub(crate) fn set(&mut self, key: &str, value: impl Into<Value>) {
@@ -173,6 +198,9 @@ impl Settings {
             if secrets.authority().is_some() {
                 changes.use_authority(path);
             }
+            if secrets.text(ENSEMBLE_CA).is_some() {
+                changes.use_ensemble_ca(path);
+            }
         } else {
             // On the first host, the shared keys stay, because they are in its secrets file too.
             let shared = options.shared();
@@ -229,6 +257,8 @@ pub(super) struct Draft {
     pub authority: Option<Identity>,
     /// Whether this is a new cluster whose owner has said nothing about its certificates.
     pub wants_authority: bool,
+    /// The certificate of the ensemble's CA, if the secrets file has brought it.
+    pub ensemble_ca: Option<String>,
 }
 
 impl Draft {
@@ -263,11 +293,16 @@ impl Draft {
         }
         check_existing(args, path, &options, &existing)?;
 
+        let inherited = secrets.or(share);
         Ok(Self {
+            ensemble_ca: inherited
+                .as_ref()
+                .and_then(|secrets| secrets.text(ENSEMBLE_CA))
+                .map(str::to_owned),
             settings: existing,
             exists: true,
             secrets: None,
-            authority: secrets.or(share).as_ref().and_then(Settings::authority),
+            authority: inherited.as_ref().and_then(Settings::authority),
             wants_authority: false,
         })
     }
@@ -287,6 +322,10 @@ impl Draft {
         }
 
         let mut settings = inherited.map(Settings::shared).unwrap_or_default();
+        let ensemble_ca = inherited.and_then(|secrets| secrets.text(ENSEMBLE_CA));
+        if ensemble_ca.is_some() {
+            settings.use_ensemble_ca(path);
+        }
         if secrets.is_some() && args.join.is_none() {
             check_agreement(
                 &options.shared(),
@@ -316,6 +355,10 @@ impl Draft {
             settings.use_authority(path);
         }
 
+        if inherited.is_none() {
+            choose_zookeeper_transport(&mut settings, path)?;
+        }
+
         let has_chosen = args.keep_certificates
             || settings.0.contains_key("mysql.tls.ca_file")
             || settings.0.get("mysql.replication.tls") == Some(&false.into());
@@ -323,7 +366,7 @@ impl Draft {
 
         let mut new_secrets = None;
         if secrets.is_none() {
-            new_secrets = Some(generate_secrets(&mut settings, authority.as_ref())?);
+            new_secrets = Some(generate_secrets(&mut settings, authority.as_ref(), ensemble_ca, path)?);
         }
         Ok(Self {
             settings,
@@ -331,6 +374,7 @@ impl Draft {
             secrets: new_secrets,
             authority,
             wants_authority,
+            ensemble_ca: ensemble_ca.map(str::to_owned),
         })
     }
 
@@ -338,7 +382,7 @@ impl Draft {
     pub(super) fn add_authority(&mut self, path: &Path) -> Result<(), Message> {
         let authority = create_authority(self.settings.text("cluster").unwrap_or_default())?;
         self.settings.use_authority(path);
-        self.secrets = Some(generate_secrets(&mut self.settings, Some(&authority))?);
+        self.secrets = Some(generate_secrets(&mut self.settings, Some(&authority), None, path)?);
         self.authority = Some(authority);
         Ok(())
     }
@@ -353,6 +397,30 @@ impl Draft {
         }
         Some(format!("{SIGNATURE}{HEADER}{}", self.settings.yaml()))
     }
+}
+
+/// Makes a new cluster use TLS to ZooKeeper, unless its owner asks for clear text. The first login sends the password.
+fn choose_zookeeper_transport(settings: &mut Settings, path: &Path) -> Result<(), Message> {
+    let asks_for_clear_text = settings.0.get("zookeeper.clear_text") == Some(&true.into());
+    if asks_for_clear_text || settings.text(ZOOKEEPER_CA_FILE).is_some() {
+        return Ok(());
+    }
+
+    let ca_file = ensemble::ca_path(path);
+    if ca_file.exists() {
+        settings.use_ensemble_ca(path);
+        return Ok(());
+    }
+
+    let ca_file = ca_file.display();
+    Err(
+        Message::new("this host has no CA for ZooKeeper, so its password would cross the network in clear text")
+            .with_hint(format!(
+                "after 'mysql-ha-agent init --ensemble', copy {ca_file} from a ZooKeeper host"
+            ))
+            .with_hint("for an ensemble with your own certificates, add --set zookeeper.tls.ca_file=PATH")
+            .with_hint("for one without TLS, add --set zookeeper.clear_text=true"),
+    )
 }
 
 pub(super) fn create_authority(name: &str) -> Result<Identity, Message> {
@@ -416,8 +484,14 @@ fn check_agreement(options: &Settings, file: &Settings, path: &Path, after_editi
         .with_hint(format!("correct the command, or edit the file {after_editing}")))
 }
 
-/// Adds the accounts to `settings`, and returns the content of the secrets file.
-fn generate_secrets(settings: &mut Settings, authority: Option<&Identity>) -> Result<String, Message> {
+/// Adds the accounts to `settings`, and returns the content of the secrets file. The ensemble's CA is the one on this
+/// host, or else the `inherited_ensemble_ca`.
+fn generate_secrets(
+    settings: &mut Settings,
+    authority: Option<&Identity>,
+    inherited_ensemble_ca: Option<&str>,
+    path: &Path,
+) -> Result<String, Message> {
     const HEADER: &str =
         "# For `mysql-ha-agent init --join` on the other hosts. Protect it like MySQL's root password.\n";
 
@@ -434,6 +508,10 @@ fn generate_secrets(settings: &mut Settings, authority: Option<&Identity>) -> Re
     }
 
     let mut secrets = settings.shared();
+    if let Some(ca) = inherited_ensemble_ca {
+        secrets.set(ENSEMBLE_CA, ca);
+    }
+    secrets.include_ensemble_ca(path);
     if let Some(authority) = authority {
         secrets.set(CA_CERTIFICATE, authority.certificate.as_str());
         secrets.set(CA_KEY, authority.key.as_str());
@@ -483,7 +561,7 @@ mod tests {
     use super::*;
     use crate::cli::args::init_args;
 
-    const FIRST: &str = "--cluster orders --zookeeper zk1,zk2:2182,[::1]";
+    const FIRST: &str = "--cluster orders --zookeeper zk1,zk2:2182,[::1] --set zookeeper.clear_text=true";
 
     fn draft(args: &str, existing: Option<&str>, secrets: Option<&str>) -> Result<Draft, Message> {
         let parse = |text| Settings::parse(text).unwrap();
@@ -524,6 +602,29 @@ mod tests {
         let hosts: Vec<String> = second.zookeeper.hosts.iter().map(ToString::to_string).collect();
         assert_eq!(hosts, ["zk1:2181", "zk2:2182", "[::1]:2181"]);
         assert!(second.zookeeper.auth().is_some() && second.mysql.tls().is_some());
+    }
+
+    #[test]
+    fn clear_text_to_zookeeper_takes_a_setting_and_the_ca_reaches_the_other_hosts() {
+        let [first, second] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [first, second] = [&first, &second].map(|directory| directory.path().join("agent.yaml"));
+        let start = || Draft::new(&init_args("--cluster orders --zookeeper zk1"), &first, None, None, None);
+        assert!(
+            start()
+                .err()
+                .unwrap()
+                .to_string()
+                .contains("--set zookeeper.clear_text=true")
+        );
+
+        std::fs::write(ensemble::ca_path(&first), "the CA").unwrap();
+        let secrets = Settings::parse(&start().unwrap().secrets.unwrap()).unwrap();
+        let joined = Draft::new(&init_args("--join f"), &second, None, Some(secrets), None).unwrap();
+        assert_eq!(joined.ensemble_ca.as_deref(), Some("the CA"));
+        assert_eq!(
+            config(joined).zookeeper.tls().unwrap().ca_file,
+            ensemble::ca_path(&second)
+        );
     }
 
     #[test]

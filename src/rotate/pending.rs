@@ -124,6 +124,7 @@ impl Pending {
         check_only_option(args, config, has_ca)?;
 
         let mut secrets = observe::settings(file)?.unwrap_or_default().shared();
+        secrets.include_ensemble_ca(file);
         remove_password(&mut secrets, SECOND);
         let mut replaced = passwords_to_replace(args, config);
         for key in &replaced {

@@ -2,18 +2,39 @@
 
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 
 use super::values::assignment;
 use crate::init;
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
+  mysql-ha-agent init --ensemble zk1,zk2,zk3
+  mysql-ha-agent init --ensemble --join ensemble.secrets
   mysql-ha-agent init --cluster orders --zookeeper zk1,zk2,zk3 --replicas db2,db3
   mysql-ha-agent init --join agent.secrets";
 
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
+#[command(group = ArgGroup::new("servers").args(["zookeeper", "ensemble"]))]
 pub struct InitArgs {
+    /// Set up this host's ZooKeeper server instead; on the first host, list all servers, and on the others use --join
+    #[arg(long, value_name = "HOSTS", num_args = 0..=1, value_delimiter = ',', help_heading = "ZooKeeper hosts")]
+    #[arg(conflicts_with_all = ["cluster", "zookeeper", "replicas", "tls", "keep_certificates", "bootstrap", "clone"])]
+    #[arg(conflicts_with_all = ["set", "defaults_file"])]
+    pub ensemble: Option<Vec<String>>,
+
+    /// This host's entry in the list of servers [default: detected]
+    #[arg(long, value_name = "HOST", requires = "ensemble", help_heading = "ZooKeeper hosts")]
+    pub server: Option<String>,
+
+    /// ZooKeeper's configuration file [default: /etc/zookeeper/conf/zoo.cfg]
+    #[arg(long, value_name = "PATH", requires = "ensemble", help_heading = "ZooKeeper hosts")]
+    pub zoo_cfg: Option<PathBuf>,
+
+    /// Also change a server that is in use; it keeps its data, but its present clients LOSE ACCESS
+    #[arg(long, requires = "ensemble", help_heading = "ZooKeeper hosts")]
+    pub convert: bool,
+
     /// Name of the new cluster
     #[arg(long, value_name = "NAME", help_heading = "First host")]
     pub cluster: Option<String>,
@@ -39,7 +60,7 @@ pub struct InitArgs {
     pub keep_certificates: bool,
 
     /// Take the passwords and the CA from another cluster's secrets file, to become its standby
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["tls", "join"], requires = "zookeeper")]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["tls", "join"], requires = "servers")]
     #[arg(help_heading = "First host")]
     pub share: Option<PathBuf>,
 
@@ -85,8 +106,25 @@ pub struct InitArgs {
 }
 
 impl InitArgs {
+    /// Returns the options of `--ensemble`, if that is given.
+    pub(crate) fn ensemble_options(&self) -> Option<init::ensemble::Options> {
+        Some(init::ensemble::Options {
+            hosts: self.ensemble.clone()?,
+            join: self.join.clone(),
+            share: self.share.clone(),
+            server: self.server.clone(),
+            zoo_cfg: self.zoo_cfg.clone(),
+            convert: self.convert,
+            dry_run: self.dry_run,
+        })
+    }
+
     pub(crate) fn options(&self) -> init::Options {
         let Self {
+            ensemble: _,
+            server: _,
+            zoo_cfg: _,
+            convert: _,
             cluster,
             zookeeper,
             replicas,

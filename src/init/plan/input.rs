@@ -26,6 +26,8 @@ pub(crate) struct Input<'a> {
     /// Whether `agent_yaml` replaces that of an earlier run.
     pub is_corrected: bool,
     pub tls: Option<Tls>,
+    /// The certificate of the CA that `init --ensemble` has created, if this host is to use that.
+    pub ensemble_ca: Option<String>,
     /// The server, without what came with a backup.
     pub server: &'a Server,
     /// What came with a backup, and the server as it is now.

@@ -182,6 +182,7 @@ impl Host {
             config: &crate::config::parse(&text, "", &|_| None).unwrap(),
             path,
             agent_yaml: (is_new || self.is_corrected).then(|| text.clone()),
+            ensemble_ca: None,
             is_corrected: self.is_corrected,
             secrets: (is_new && args.join.is_none() && read(&secrets_path(path)).is_none()).then(|| text.clone()),
             tls: self.has_certificate.map(|has_certificate| Tls {

@@ -64,7 +64,7 @@ impl Validity {
 
     /// Returns whether the certificate should have been renewed by `now`. Tools such as cert-manager and Certbot renew
     /// when a third of the lifetime is left.
-    fn is_overdue(self, now: i64) -> bool {
+    pub(crate) fn is_overdue(self, now: i64) -> bool {
         let lifetime = self.not_after - self.not_before;
         let remaining = self.not_after - now;
         remaining < NOTICE.min(lifetime / 4)
@@ -339,7 +339,7 @@ fn first_to_expire(chain: &str, roots: &str) -> Option<Validity> {
 }
 
 /// Verifies the chain in `pem` as a client would that trusts `ca` and connects to `host`.
-fn verify(pem: &str, ca: &str, host: &str) -> Result<(), Box<dyn std::error::Error>> {
+pub(crate) fn verify(pem: &str, ca: &str, host: &str) -> Result<(), Box<dyn std::error::Error>> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add_parsable_certificates(chain(ca));
     let provider = rustls::crypto::aws_lc_rs::default_provider();

@@ -4,15 +4,15 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{Error, RootCertStore};
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::TlsConnector;
 
 use super::diagnosis::{self, PLAIN_PORT};
-use super::files::{Files, trusting};
+use super::files::{Files, Material, trusting};
 use crate::model::message::Message;
 
 /// Tries a handshake with `address` (`host:port`). Returns the TLS problem, if one is found within `limit`.
@@ -45,6 +45,39 @@ pub async fn find_error(address: &str, files: &Files, limit: Duration) -> Option
         return Some(Message::new(text).with_hint(PLAIN_PORT));
     }
     None
+}
+
+/// What a ZooKeeper server shows a client that trusts its certificate.
+#[derive(Debug)]
+pub struct Examined {
+    /// Its certificate, and any intermediate CAs.
+    pub chain: Vec<CertificateDer<'static>>,
+    /// Whether it serves clients, which it does only as part of a quorum.
+    pub is_serving: bool,
+}
+
+/// Asks the ZooKeeper server at `address` for its state. Returns `None` unless the handshake succeeds within `limit`.
+pub async fn examine(address: &str, material: &Material, limit: Duration) -> Option<Examined> {
+    const MAX_ANSWER_BYTES: u64 = 4096;
+
+    let connector = TlsConnector::from(Arc::new(material.client().ok()?));
+    let server = ServerName::try_from(host(address).to_owned()).ok()?;
+    let deadline = Instant::now() + limit;
+
+    let handshake = async { connector.connect(server, TcpStream::connect(address).await?).await };
+    let mut stream = timeout_at(deadline, handshake).await.ok()?.ok()?;
+    let chain = stream.get_ref().1.peer_certificates()?.to_vec();
+
+    // What has arrived counts, even if the server then closes the connection uncleanly.
+    let mut answer = Vec::new();
+    let request = async {
+        stream.write_all(b"srvr").await?;
+        stream.take(MAX_ANSWER_BYTES).read_to_end(&mut answer).await
+    };
+    let _ = timeout_at(deadline, request).await;
+
+    let is_serving = String::from_utf8_lossy(&answer).contains("\nMode: ");
+    Some(Examined { chain, is_serving })
 }
 
 /// Returns whether `address` uses TLS. This can explain why it closed a plaintext connection.
