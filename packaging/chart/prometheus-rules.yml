@@ -259,8 +259,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The certificate of MySQL on {{ $labels.instance }} has less than 21 days left.
-          action: Run mysql-ha-agent rotate --only certificates, or renew your own certificate.
+          summary: A certificate of MySQL on {{ $labels.instance }}, or of its ZooKeeper, has less than 21 days left.
+          action: Run mysql-ha-agent status, which names the certificate and says how to renew it.
           runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#certificate-expires
       - alert: MysqlHaPausedForLong
         expr: max by (cluster) (mysql_ha_paused) == 1

@@ -105,6 +105,7 @@ async fn run_rules(config: &Config, path: &Path, report: &mut Report) {
         ensemble::write_access(tree, report).await;
         security::acls(config, tree, report).await;
         ensemble::members(config, report).await;
+        security::zookeeper_expiry(config, report).await;
     }
 
     if let Some(snapshot) = &snapshot

@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 
 use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report, Verdict};
 use super::server::Server;
+use crate::agent::observers::ensemble::Certificates;
 use crate::config::{Config, SecretOrigin};
 use crate::local_server::directories::trusted_directories;
 use crate::local_server::target::{files, own_target};
@@ -55,6 +56,23 @@ pub(super) async fn expiry(config: &Config, conn: &mut LazyConnection, report: &
 
     let days_left = (certificate.expiry() - now) / SECONDS_PER_DAY;
     report.pass(RULE, format!("mysqld's certificate expires in {days_left} days"));
+}
+
+/// Warns before the certificate of a ZooKeeper server expires.
+pub(super) async fn zookeeper_expiry(config: &Config, report: &mut Report) {
+    let mut certificates = Certificates::default();
+    certificates.read(&config.zookeeper).await;
+    let Some(expiry) = certificates.expiry() else { return };
+
+    let now = jiff::Timestamp::now().as_second();
+    let days_left = (expiry - now) / SECONDS_PER_DAY;
+    let passed = format!("ZooKeeper's first certificate expires in {days_left} days");
+    report.found_or_pass(
+        "zookeeper-certificates",
+        Verdict::Warn,
+        certificates.overdue(now),
+        passed,
+    );
 }
 
 /// Warns about world-readable files that hold secrets.

@@ -61,6 +61,10 @@ fn start(cli: &Cli) -> ExitCode {
         CliCommand::Documents { folder } => return print_result(out, documents::documents(folder)),
         CliCommand::Container(command) => return block_on(cli, container::run(command)),
         CliCommand::Init(args) => return block_on(cli, init_command(cli, args, out)),
+        CliCommand::Rotate(args) if args.ensemble => {
+            let renewal = async { Ok(out.done(&rotate::renew_ensemble(&cli.config, args.dry_run).await?)) };
+            return block_on(cli, renewal);
+        }
         _ => {}
     }
 

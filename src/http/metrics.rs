@@ -220,7 +220,7 @@ fn add_resource_gauges(scrape: &Scrape, server: &Server) {
     }
 
     let expiry = server.certificate_expiry.map(|time| time as f64);
-    let help = "Unix time at which mysqld's TLS certificate expires.";
+    let help = "Unix time at which the first TLS certificate of mysqld or ZooKeeper expires.";
     scrape.gauge("certificate_expiry_timestamp_seconds", help, expiry);
 }
 

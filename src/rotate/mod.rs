@@ -22,8 +22,9 @@ use std::path::Path;
 use self::host::Host;
 pub(crate) use self::options::{Options, Rotated};
 use crate::config::Config;
+use crate::init::ensemble;
 use crate::operations::{Reporter, session};
-use crate::os::runtime::exit::{SubcommandError, refused};
+use crate::os::runtime::exit::{SubcommandError, refused, usage};
 use mysql_ha_core::model::message::Message;
 
 /// Runs one round on this host. `reporter` gets each step that is done.
@@ -45,5 +46,18 @@ pub(crate) async fn rotate(
         None if args.finish && args.dry_run => finish::preview(&mut host).await,
         None if args.finish => finish::finish(&mut host).await,
         None => prepare::prepare(&mut host, args, None).await,
+    }
+}
+
+/// Runs `rotate --ensemble`. `path` is the agent's configuration file, which need not exist.
+pub(crate) async fn renew_ensemble(path: &Path, dry_run: bool) -> Result<String, SubcommandError> {
+    match ensemble::renew(path, dry_run).await? {
+        Some(result) => Ok(format!("{result}.\n")),
+        None => {
+            let problem = format!("{} does not exist", ensemble::secrets_path(path).display());
+            Err(usage(
+                Message::new(problem).with_hint("run this on a host that 'init --ensemble' has set up"),
+            ))
+        }
     }
 }

@@ -7,7 +7,7 @@ use super::options::Options;
 use super::pending::{self, AGENT, CA, Pending, REPLICATION, SECOND, ZOOKEEPER};
 use super::progress::{NO_ID, Progress};
 use crate::config::Config;
-use crate::init::{authority, layout, observe};
+use crate::init::{authority, ensemble, layout, observe};
 use crate::mysql::admin::provision::{self, Server};
 use crate::mysql::admin::rotation::{self, Accounts};
 use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, literal};
@@ -84,7 +84,38 @@ pub(super) async fn prepare(
     }
 
     let progress = host.progress().await.map_err(failed)?;
-    Ok(next_steps(host, &pending, &progress))
+    let mut next = next_steps(host, &pending, &progress);
+    if pending.authority().is_some() {
+        next += renew_zookeeper(host).await;
+    }
+    Ok(next)
+}
+
+/// Renews the certificate of this host's ZooKeeper server, if there is one. Returns what is left for the operator. The
+/// rotation does not depend on it, and `status` warns if it is left undone.
+async fn renew_zookeeper(host: &Host<'_>) -> &'static str {
+    let uses_ensemble_ca = host
+        .config
+        .zookeeper
+        .tls()
+        .is_some_and(|tls| tls.ca_file == ensemble::ca_path(&host.path));
+    if !uses_ensemble_ca {
+        return "";
+    }
+
+    let dry_run = false;
+    match ensemble::renew(&host.path, dry_run).await {
+        Ok(Some(result)) => host.done(&result),
+        Ok(None) => {}
+        Err(error) => {
+            host.done(&format!(
+                "warning: ZooKeeper keeps its certificate: {}",
+                error.message.text()
+            ));
+            return "On this host, and on each ZooKeeper host without MySQL, run:\n  mysql-ha-agent rotate --ensemble\n";
+        }
+    }
+    "On each ZooKeeper host without MySQL, run:\n  mysql-ha-agent rotate --ensemble\n"
 }
 
 /// Returns whether this host's file of new secrets, its configuration and its agent all have the rotation `id`.
@@ -359,6 +390,9 @@ fn describe_steps(host: &Host<'_>, pending: &Pending, users: &str) -> String {
     let mut steps = vec![write_secrets.as_str()];
     if pending.authority().is_some() {
         steps.push("trust their CA, and issue a certificate");
+        if ensemble::secrets_path(&host.path).exists() {
+            steps.push("restart this host's ZooKeeper server with a new certificate");
+        }
     }
     steps.push("edit agent.yaml, and reload the guard and the agent");
     if !users.is_empty() {

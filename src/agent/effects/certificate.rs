@@ -1,12 +1,13 @@
-//! Keeps mysqld's certificate current, and reports one that needs attention.
+//! Keeps mysqld's certificate current, and reports one of mysqld or ZooKeeper that needs attention.
 
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use crate::agent::context::TaskContext;
+use crate::agent::observers::ensemble::Certificates;
 use crate::config::Config;
 use crate::mysql::connection::LazyConnection;
 use crate::mysql::probe::certificate::{Loaded, Renewal};
@@ -15,11 +16,15 @@ use mysql_ha_core::model::records::{CertificateReport, Mode};
 use mysql_ha_core::model::server::Health;
 
 const INTERVAL: Duration = Duration::from_secs(5);
+/// How often ZooKeeper's certificates are read, unless none is known or one is overdue. An ensemble may serve thousands
+/// of agents.
+const ENSEMBLE_INTERVAL: Duration = Duration::from_mins(10);
+const URGENT_ENSEMBLE_INTERVAL: Duration = Duration::from_secs(15);
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The result of one check of mysqld's certificate.
+/// The result of one check of the certificates.
 struct CertificateStatus {
-    /// The Unix time at which the certificate expires, if known.
+    /// The Unix time at which the first expires, if known.
     expiry: Option<u64>,
     /// What is wrong, if anything.
     report: Option<CertificateReport>,
@@ -30,6 +35,8 @@ pub(crate) async fn watch_certificate(ctx: TaskContext, configs: watch::Receiver
     let mut conn = LazyConnection::new(ctx.target.clone());
     let mut renewal = Renewal::default();
     let mut last_incarnation = None;
+    let mut ensemble = Certificates::default();
+    let mut ensemble_due = Instant::now();
 
     loop {
         let is_healthy = ctx
@@ -48,7 +55,19 @@ pub(crate) async fn watch_certificate(ctx: TaskContext, configs: watch::Receiver
         }
 
         let config = configs.borrow().clone();
-        let CertificateStatus { expiry, report } = examine(&mut conn, &mut renewal, &config).await;
+        if Instant::now() >= ensemble_due {
+            ensemble.read(&config.zookeeper).await;
+            let is_urgent =
+                ensemble.expiry().is_none() || ensemble.overdue(jiff::Timestamp::now().as_second()).is_some();
+            ensemble_due = Instant::now()
+                + if is_urgent {
+                    URGENT_ENSEMBLE_INTERVAL
+                } else {
+                    ENSEMBLE_INTERVAL
+                };
+        }
+
+        let CertificateStatus { expiry, report } = examine(&mut conn, &mut renewal, &config, &ensemble).await;
         let previous_report = ctx.shared.server.update(|server| {
             server.certificate_expiry = expiry;
             std::mem::replace(&mut server.certificate, report.clone())
@@ -63,8 +82,14 @@ pub(crate) async fn watch_certificate(ctx: TaskContext, configs: watch::Receiver
     }
 }
 
-/// Has mysqld load changed TLS files, except in `observe` mode, and returns the status of the certificate it then uses.
-async fn examine(conn: &mut LazyConnection, renewal: &mut Renewal, config: &Config) -> CertificateStatus {
+/// Has mysqld load changed TLS files, except in `observe` mode, and returns the status of the certificate it then uses
+/// and of those of the `ensemble`.
+async fn examine(
+    conn: &mut LazyConnection,
+    renewal: &mut Renewal,
+    config: &Config,
+    ensemble: &Certificates,
+) -> CertificateStatus {
     let mut loaded = Loaded::read(conn, TIMEOUT).await;
     let mut reload_error = None;
 
@@ -93,9 +118,9 @@ async fn examine(conn: &mut LazyConnection, renewal: &mut Renewal, config: &Conf
     let blocks_members = has_expired && config.mysql.tls().is_some();
 
     let overdue = loaded.and_then(|loaded| loaded.overdue(now));
-    let problem = Message::merge([overdue, reload_error].into_iter().flatten());
+    let problem = Message::merge([overdue, reload_error, ensemble.overdue(now)].into_iter().flatten());
     CertificateStatus {
-        expiry: expiry.map(i64::unsigned_abs),
+        expiry: expiry.into_iter().chain(ensemble.expiry()).min().map(i64::unsigned_abs),
         report: problem.map(|why| CertificateReport { why, blocks_members }),
     }
 }

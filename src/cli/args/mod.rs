@@ -202,7 +202,8 @@ pub enum CliCommand {
 
     /// Replace the cluster's passwords and certificates, or turn on TLS
     ///
-    /// Takes two rounds of one command per host, and restarts nothing. You can interrupt and repeat each command.
+    /// Takes two rounds of one command per host, and restarts only ZooKeeper. You can interrupt and repeat each
+    /// command.
     #[command(after_help = rotate::EXAMPLES)]
     Rotate(RotateArgs),
 

@@ -35,6 +35,10 @@ pub struct RotateArgs {
     #[arg(long)]
     pub finish: bool,
 
+    /// Only renew the certificate of this host's ZooKeeper server, and restart it; needs no agent on this host
+    #[arg(long, conflicts_with_all = ["only", "tls", "join", "to", "finish", "defaults_file"])]
+    pub ensemble: bool,
+
     /// Check the preconditions and print the steps, but change nothing
     #[arg(long)]
     pub dry_run: bool,
@@ -47,6 +51,7 @@ pub struct RotateArgs {
 impl RotateArgs {
     pub(crate) fn options(&self) -> rotate::Options {
         let Self {
+            ensemble: _,
             only,
             tls,
             join,

@@ -54,6 +54,19 @@ impl Validity {
         parse(pem).first().map(Self::of)
     }
 
+    /// Returns the validity that ends first, among the certificates of `chain` and their CA in the PEM text `roots`.
+    pub(crate) fn of_chain(chain: &[CertificateDer<'_>], roots: &str) -> Option<Self> {
+        let chain = Vec::from_iter(chain.iter().map_while(|der| Certificate::from_der(der).ok()));
+        let own = Self::of(chain.first()?);
+        Some(first_to_expire(&chain, roots).map_or(own, |issuer| issuer.min(own)))
+    }
+
+    /// Says that `what` has expired, or when it will.
+    pub(crate) fn describe_expiry(self, what: &str, now: i64) -> Message {
+        let state = if self.not_after < now { "expired" } else { "expires" };
+        Message::new(format!("{what} {state} at {}", date(self.not_after)))
+    }
+
     fn of(certificate: &Certificate) -> Self {
         let validity = certificate.tbs_certificate().validity();
         Self {
@@ -102,7 +115,7 @@ impl Loaded {
         let ca_file = file_path(&row, "loaded_ca");
         let cert_file = file_path(&row, "loaded_cert");
         let key_file = file_path(&row, "loaded_key");
-        let issuer = first_to_expire(&contents(&cert_file).await, &contents(&ca_file).await);
+        let issuer = first_to_expire(&parse(&contents(&cert_file).await), &contents(&ca_file).await);
 
         Some(Self {
             own,
@@ -133,11 +146,10 @@ impl Loaded {
         {
             overdue.push((issuer, "the CA of mysqld's certificate"));
         }
-        let (Validity { not_after, .. }, what) = overdue.into_iter().min()?;
+        let (validity, what) = overdue.into_iter().min()?;
 
-        let hint = "renew it; for a certificate from 'init --tls', run 'mysql-ha-agent rotate'";
-        let state = if not_after < now { "expired" } else { "expires" };
-        Some(Message::new(format!("{what} {state} at {}", date(not_after))).with_hint(hint))
+        let hint = "renew it; for a certificate from 'init', run 'mysql-ha-agent rotate'";
+        Some(validity.describe_expiry(what, now).with_hint(hint))
     }
 
     /// Identifies the present versions of the files. A change of permissions counts too.
@@ -325,8 +337,7 @@ fn parse(pem: &str) -> Vec<Certificate> {
 
 /// Returns the validity of the CA that expires first, among those above the first certificate of `chain`. During a
 /// change of the CA, `roots` has another one, perhaps with the same name.
-fn first_to_expire(chain: &str, roots: &str) -> Option<Validity> {
-    let chain = parse(chain);
+fn first_to_expire(chain: &[Certificate], roots: &str) -> Option<Validity> {
     let root_name = chain.last()?.tbs_certificate().issuer();
     let longest_valid_root = parse(roots)
         .iter()
@@ -413,11 +424,14 @@ mod tests {
         };
         let (other, old, new) = (ca("other", 2030), ca("ours", 2031), ca("ours", 2060));
         // A self-signed certificate stands in for one that this CA has issued.
-        assert_eq!(first_to_expire(&new, &format!("{other}{old}")), Validity::of_pem(&old));
         assert_eq!(
-            first_to_expire(&new, &format!("{other}{old}{new}")),
+            first_to_expire(&parse(&new), &format!("{other}{old}")),
+            Validity::of_pem(&old)
+        );
+        assert_eq!(
+            first_to_expire(&parse(&new), &format!("{other}{old}{new}")),
             Validity::of_pem(&new)
         );
-        assert_eq!(first_to_expire(&new, &other), None);
+        assert_eq!(first_to_expire(&parse(&new), &other), None);
     }
 }
