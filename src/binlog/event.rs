@@ -4,6 +4,8 @@ use std::io::{self, Read};
 
 /// The first bytes of an unencrypted binlog file.
 pub const MAGIC: [u8; 4] = [0xfe, b'b', b'i', b'n'];
+/// Size in bytes of the header of an encrypted file. Positions in the log do not count it.
+pub(crate) const ENCRYPTION_HEADER: u64 = 512;
 /// Size in bytes of the common header: timestamp, type, server id, length, end position, flags.
 pub const HEADER: usize = 19;
 /// Size in bytes of the checksum after each event.

@@ -3,6 +3,7 @@
 pub mod args;
 mod check;
 mod container;
+mod decrypt;
 mod documents;
 mod init;
 mod output;
@@ -10,6 +11,7 @@ mod status;
 mod verify_due;
 
 use std::fmt::Display;
+use std::path::Path;
 use std::process::ExitCode;
 
 use args::{Cli, CliCommand, ConfigCommand, InitArgs, MaintenanceCommand, PromoteArgs, RestoreArgs, StandbyCommand};
@@ -61,6 +63,10 @@ fn start(cli: &Cli) -> ExitCode {
         CliCommand::Documents { folder } => return print_result(out, documents::documents(folder)),
         CliCommand::Container(command) => return block_on(cli, container::run(command)),
         CliCommand::Init(args) => return block_on(cli, init_command(cli, args, out)),
+        CliCommand::Decrypt {
+            file,
+            key_file: Some(key_file),
+        } => return decrypt_command(file, key_file),
         CliCommand::Rotate(args) if args.ensemble => {
             let renewal = async { Ok(out.done(&rotate::renew_ensemble(&cli.config, args.dry_run).await?)) };
             return block_on(cli, renewal);
@@ -176,6 +182,7 @@ async fn run_subcommand(cli: &Cli, config: &Config, out: &Printer) -> Result<Exi
         CliCommand::Remove { names } => out.done(&remove::remove(config, names, out).await?),
         CliCommand::Rejoin(args) => out.done(&rejoin::rejoin(config, &args.options(), out).await?),
         CliCommand::Restore(args) => restore_command(config, args, out).await?,
+        CliCommand::Decrypt { file, .. } => decrypt_command(file, &config.archive_key_file),
 
         CliCommand::Init(_) | CliCommand::Documents { .. } | CliCommand::Container(_) => {
             unreachable!("these need no configuration")
@@ -231,6 +238,10 @@ fn show_config(config: &Config, json: bool) -> ExitCode {
     // YAML is data, so it bypasses the printer, which would split its values into hints.
     let _ = Screen::default().show(&text);
     Exit::Done.into()
+}
+
+fn decrypt_command(file: &Path, key_file: &Path) -> ExitCode {
+    decrypt::decrypt(file, key_file).map_or_else(fail, |()| Exit::Done.into())
 }
 
 async fn promote_command(config: &Config, args: &PromoteArgs, out: &Printer) -> Result<ExitCode, SubcommandError> {

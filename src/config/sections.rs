@@ -64,6 +64,10 @@ pub struct Config {
     #[default("/var/lib/mysql-ha-agent")]
     #[serde(deserialize_with = "rule::path")]
     pub state_dir: PathBuf,
+    /// The key of the saved data that is encrypted. It is outside `state_dir`, so that a copy of that reveals nothing.
+    #[default("/var/lib/mysql-ha-keys/archive.key")]
+    #[serde(deserialize_with = "rule::path")]
+    pub archive_key_file: PathBuf,
     /// The directory of the lease file shared with the guard.
     #[default("/run/mysql-ha-agent")]
     #[serde(deserialize_with = "rule::path")]

@@ -12,6 +12,7 @@
 //!
 //! The guard depends on this module, so it must not use ZooKeeper.
 
+pub(crate) mod archive_key;
 pub(crate) mod directories;
 pub(crate) mod fingerprint;
 pub(crate) mod home;

@@ -8,10 +8,12 @@ use std::path::{Path, PathBuf};
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
+use super::archive_key;
 use crate::config::Config;
 use crate::mysql::checksum::salvage::{self, Salvage, Salvaged};
 use crate::mysql::connection::Target;
 use crate::os::clock;
+use crate::os::files::encrypted::{self, Key, Output};
 use crate::os::files::private;
 use crate::os::mysqld::datadir;
 use mysql_ha_core::model::message::Message;
@@ -42,7 +44,8 @@ pub(crate) async fn save(
     }
 
     let rows = found.rows;
-    let written = spawn_blocking(move || write(&state_dir, &found.statements)).await;
+    let key = archive_key::for_data_of(config, &[local]).await?;
+    let written = spawn_blocking(move || write(&state_dir, &found.statements, key.as_ref())).await;
     let file = written
         .unwrap_or_else(|error| Err(error.into()))
         .map_err(|error| format!("those that differ from the primary's cannot be written to state_dir: {error}"))?;
@@ -84,16 +87,16 @@ async fn compare(
 }
 
 /// Writes a new file durably, and returns its path. It gets its name only when it is complete.
-fn write(state_dir: &Path, statements: &str) -> io::Result<PathBuf> {
+fn write(state_dir: &Path, statements: &str, key: Option<&Key>) -> io::Result<PathBuf> {
     let temporary = state_dir.join("saved-rows.tmp");
-    let mut file = private::create_new(&temporary)?;
+    let mut file = Output::new(private::create_new(&temporary)?, key)?;
     file.write_all(salvage::HEADER.as_bytes())?;
     file.write_all(statements.as_bytes())?;
-    file.sync_all()?;
+    file.finish()?.sync_all()?;
 
     let time = clock::wall().0.replace(['-', ':'], "");
     let directory = state_dir.join(DIRECTORY);
-    let path = directory.join(format!("{time}.sql"));
+    let path = encrypted::name(&directory.join(format!("{time}.sql")), key);
     private::create_dir(&directory)?;
     fs::rename(&temporary, &path)?;
     File::open(directory)?.sync_all()?;

@@ -1,7 +1,7 @@
 //! Saves the transactions that a restore discards, as a binary log that `mysqlbinlog` reads.
 
 use std::fs::{self, File};
-use std::io::{self, BufWriter, Write};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use super::error::RestoreError;
@@ -9,19 +9,24 @@ use super::sources::Source;
 use crate::binlog::event::MAGIC;
 use crate::mysql::restore::logs::{Part, Position};
 use crate::operations::Reporter;
+use crate::os::files::encrypted::{self, Key, Output};
 use crate::os::files::private;
 use crate::os::mysqld::datadir::copy_budget;
 use mysql_ha_core::model::gtid::GtidSet;
 
-/// An archive that is being written. It is deleted on drop, unless it was completed.
+/// An archive that is being written.
 pub(super) struct Archive {
-    directory: PathBuf,
-    file: BufWriter<File>,
+    directory: Unfinished,
+    file: Output,
+    key: Option<Key>,
     /// The transactions that the restored server has, or that have been saved.
     pub covered: GtidSet,
     /// How many more bytes it may use.
     budget: u64,
 }
+
+/// The archive's directory. Dropping it deletes the file, unless that was completed.
+struct Unfinished(PathBuf);
 
 /// The name of the file until it is complete.
 const UNFINISHED: &str = "unfinished";
@@ -30,18 +35,19 @@ const PROGRESS_INTERVAL: u64 = 1000;
 
 impl Archive {
     /// Starts an archive of everything that is not in `kept`.
-    pub(super) fn create(directory: &Path, kept: &GtidSet) -> Result<Self, RestoreError> {
-        let file = create_unfinished(directory).map_err(|error| cannot_write(directory, &error))?;
+    pub(super) fn create(directory: &Path, kept: &GtidSet, key: Option<Key>) -> Result<Self, RestoreError> {
+        let file = create_unfinished(directory, key.as_ref()).map_err(|error| cannot_write(directory, &error))?;
 
         Ok(Self {
-            directory: directory.to_owned(),
+            directory: Unfinished(directory.to_owned()),
             file,
+            key,
             covered: kept.clone(),
             budget: copy_budget(directory),
         })
     }
 
-    /// Durably appends the transactions in the logs of `source` that are not yet covered. Returns the position at
+    /// Appends the transactions in the logs of `source` that are not yet covered. Returns the position at
     /// which a later call can resume.
     ///
     /// Without a `start`, it looks up where the uncovered transactions begin.
@@ -82,12 +88,13 @@ impl Archive {
             if is_wanted {
                 entry
                     .write(&mut self.file)
-                    .map_err(|error| cannot_write(&self.directory, &error))?;
+                    .map_err(|error| cannot_write(&self.directory.0, &error))?;
             }
         }
 
-        let synced = self.file.flush().and_then(|()| self.file.get_ref().sync_all());
-        synced.map_err(|error| cannot_write(&self.directory, &error))?;
+        self.file
+            .sync()
+            .map_err(|error| cannot_write(&self.directory.0, &error))?;
         Ok(reader.position())
     }
 
@@ -95,30 +102,36 @@ impl Archive {
     fn reserve(&mut self, bytes: u64) -> Result<(), RestoreError> {
         if bytes > self.budget {
             let error = io::Error::other("they need over half of the free space");
-            return Err(cannot_write(&self.directory, &error));
+            return Err(cannot_write(&self.directory.0, &error));
         }
 
         self.budget -= bytes;
         Ok(())
     }
 
-    /// Gives the file its final name, which is in the same directory.
-    pub(super) fn complete(self, path: &Path) -> Result<(), RestoreError> {
-        rename_unfinished(&self.directory, path).map_err(|error| cannot_write(&self.directory, &error))
+    /// Makes the file durable under the name `path`, which is in the same directory. Returns the name with any suffix.
+    pub(super) fn complete(self, path: &Path) -> Result<PathBuf, RestoreError> {
+        let path = encrypted::name(path, self.key.as_ref());
+        self.file
+            .finish()
+            .and_then(|file| file.sync_all())
+            .and_then(|()| rename_unfinished(&self.directory.0, &path))
+            .map_err(|error| cannot_write(&self.directory.0, &error))?;
+        Ok(path)
     }
 }
 
-impl Drop for Archive {
+impl Drop for Unfinished {
     fn drop(&mut self) {
-        let _ = fs::remove_file(self.directory.join(UNFINISHED));
+        let _ = fs::remove_file(self.0.join(UNFINISHED));
     }
 }
 
 /// Creates an empty binary log in `directory`, under the temporary name.
-fn create_unfinished(directory: &Path) -> io::Result<BufWriter<File>> {
+fn create_unfinished(directory: &Path, key: Option<&Key>) -> io::Result<Output> {
     private::create_dir(directory)?;
 
-    let mut file = BufWriter::new(private::create_new(&directory.join(UNFINISHED))?);
+    let mut file = Output::new(private::create_new(&directory.join(UNFINISHED))?, key)?;
     file.write_all(&MAGIC)?;
     Ok(file)
 }

@@ -88,8 +88,8 @@ impl Cutover {
         restorer.say("the writes are stopped");
 
         let old_primary = self.save_last_transactions(restorer).await?;
-        self.archive.complete(&self.path)?;
-        restorer.say(&format!("the later transactions are saved in {}", self.path.display()));
+        let path = self.archive.complete(&self.path)?;
+        restorer.say(&format!("the later transactions are saved in {}", path.display()));
 
         check_at_target(restorer, restore).await?;
 

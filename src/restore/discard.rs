@@ -17,6 +17,7 @@ use super::recipients::{OtherMember, await_cluster, check_others};
 use super::restorer::{Restorer, exit_on_interrupt};
 use super::sources::Sources;
 use super::words::list;
+use crate::local_server::archive_key;
 use crate::operations::{Reporter, session};
 use crate::os::mysqld::datadir;
 use crate::os::systemd::systemctl::Systemctl;
@@ -63,12 +64,15 @@ pub(super) async fn run(restorer: &mut Restorer<'_>) -> Result<String, RestoreEr
         return Ok(dry_run);
     }
 
+    let servers = Vec::from_iter(sources.all.iter().map(|source| &source.target));
+    let key = archive_key::for_data_of(restorer.config, &servers).await?;
+
     if needs_new_uuid {
         renew_uuid(restorer).await?;
     }
     restorer.record(&restore, RestorePhase::Ready).await?;
 
-    let mut archive = Archive::create(&directory, &kept)?;
+    let mut archive = Archive::create(&directory, &kept, key)?;
     archive.extend(source, None, restorer.reporter).await?;
 
     cut_over(restorer, &restore, archive, &directory).await?;

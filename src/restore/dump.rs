@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::contents::{Contents, ContentsError, Scanner};
 use crate::mysql::dump::text::{Piece, Text, TextError};
+use crate::os::files::encrypted::{Decrypted, Key, Output};
 use crate::os::files::private;
 use crate::os::mysqld::datadir::copy_budget;
 use mysql_ha_core::model::message::Message;
@@ -57,11 +58,16 @@ pub(super) struct Dump {
     pub contents: Contents,
     /// The CRC-32 of its SQL text.
     pub checksum: u32,
-    /// Whether `file` is only a copy of what came through a pipe.
-    pub is_piped: bool,
+    /// The key of `file`, if that is a copy of what came through a pipe. The backup may have been encrypted.
+    spool_key: Option<Key>,
 }
 
 impl Dump {
+    /// Returns whether the dump came through a pipe.
+    pub(super) fn is_piped(&self) -> bool {
+        self.spool_key.is_some()
+    }
+
     /// Reads and checks all of the dump at `path`. Nothing is erased before that, so what comes through a pipe is kept
     /// in an unnamed file in `spool_directory`.
     pub(super) fn check(path: &Path, spool_directory: &Path, progress: impl Fn(Share)) -> Result<Self, DumpError> {
@@ -86,12 +92,12 @@ impl Dump {
         }
 
         let mut scanner = Scanner::default();
-        let checksum = read_file::<DumpError>(&file, progress, |piece| Ok(scanner.read(piece)?))?;
+        let checksum = read_file::<DumpError>(&file, None, progress, |piece| Ok(scanner.read(piece)?))?;
         Ok(Self {
             file,
             contents: scanner.finish()?,
             checksum,
-            is_piped: false,
+            spool_key: None,
         })
     }
 
@@ -102,7 +108,11 @@ impl Dump {
         };
         let file = unnamed_file(directory).map_err(cannot_spool)?;
         let budget = copy_budget(directory);
-        let mut spool = zstd::Encoder::new(&file, 1).map_err(cannot_spool)?;
+        let key = Key::generate().map_err(cannot_spool)?;
+        let output = file.try_clone().and_then(|file| Output::new(file, Some(&key)));
+        let mut spool = output
+            .and_then(|output| zstd::Encoder::new(output, 1))
+            .map_err(cannot_spool)?;
 
         let mut scanner = Scanner::default();
         let check_space = |bytes| {
@@ -116,13 +126,13 @@ impl Dump {
             scanner.read(piece)?;
             spool.write_all(piece.bytes).map_err(cannot_spool)
         })?;
-        spool.finish().map_err(cannot_spool)?;
+        spool.finish().and_then(Output::finish).map_err(cannot_spool)?;
 
         Ok(Self {
             file,
             contents: scanner.finish()?,
             checksum,
-            is_piped: true,
+            spool_key: Some(key),
         })
     }
 
@@ -132,7 +142,7 @@ impl Dump {
         progress: impl Fn(Share),
         visit: impl FnMut(&Piece<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let checksum = read_file(&self.file, progress, visit)?;
+        let checksum = read_file(&self.file, self.spool_key.as_ref(), progress, visit)?;
         if checksum != self.checksum {
             return Err(DumpError::Changed.into());
         }
@@ -152,6 +162,7 @@ fn unnamed_file(directory: &Path) -> io::Result<File> {
 /// Like [`read_text`], from the start of `file`.
 fn read_file<E: From<DumpError>>(
     mut file: &File,
+    key: Option<&Key>,
     progress: impl Fn(Share),
     visit: impl FnMut(&Piece<'_>) -> Result<(), E>,
 ) -> Result<u32, E> {
@@ -165,7 +176,10 @@ fn read_file<E: From<DumpError>>(
         progress(Share::OfFile { bytes, size });
         Ok(())
     };
-    read_text(file, report, visit)
+    match key {
+        Some(key) => read_text(Decrypted::new(file, key).map_err(unreadable)?, report, visit),
+        None => read_text(file, report, visit),
+    }
 }
 
 /// Passes each piece of the text to `visit`, and returns the CRC-32 of all. `checkpoint` gets the length so far.

@@ -323,7 +323,7 @@ fn has_ended_before_target(dump: &Dump, plan: &Plan) -> bool {
 fn command_to_repeat(restorer: &Restorer<'_>, dump: Option<&Path>, target: &Target, plan: &Plan) -> String {
     let mut command = "mysql-ha-agent restore".to_owned();
 
-    let is_piped = plan.dump.as_ref().is_some_and(|dump| dump.is_piped);
+    let is_piped = plan.dump.as_ref().is_some_and(|dump| dump.is_piped());
     if is_piped {
         command += &format!(" --from {STDIN}");
     }

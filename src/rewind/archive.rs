@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::os::files::encrypted::Output;
 use crate::os::files::private;
 use crate::os::mysqld::datadir::{copy_budget, excerpt};
 use mysql_ha_core::model::message::Message;
@@ -49,8 +50,9 @@ pub(super) fn save_rewound(
     }
 
     let path = dir.join(name);
-    let written =
-        private::create_new(&path).and_then(|copy| excerpt(file, cut.head, &[(cut.at, cut.whole)], copy, cancelled));
+    let written = private::create_new(&path)
+        .and_then(|copy| Output::new(copy, None))
+        .and_then(|copy| excerpt(file, cut.head, &[(cut.at, cut.whole)], copy, cancelled));
     if let Err(error) = written {
         let _ = fs::remove_file(&path);
         return Err(error.into());

@@ -9,7 +9,7 @@ use std::path::Path;
 use super::files::LOCK;
 
 /// The directories that hold nothing worth keeping.
-const DISPOSABLE: [&str; 3] = ["config", "decrypted", "restore"];
+const DISPOSABLE: [&str; 2] = ["config", "restore"];
 
 /// Returns the paths of the directories that have saved data, in the order of their names.
 pub(crate) fn saved_data(state_dir: &Path) -> Vec<String> {
@@ -50,7 +50,7 @@ mod tests {
     fn purge(root: &Path) -> String {
         let script = include_str!("../../packaging/scripts/postrm");
         let mut script = script.replace("/var/lib/mysql-ha-agent", &root.join("state").display().to_string());
-        for outside in ["/etc/", "/run/"] {
+        for outside in ["/etc/", "/run/", "/var/lib/mysql-ha-keys"] {
             script = script.replace(outside, &format!("{}{outside}", root.display()));
         }
 
@@ -77,7 +77,7 @@ mod tests {
             "agent.json",
             &format!("two/{LOCK}"),
             "two/agent.json",
-            "two/decrypted/log",
+            "two/restore/input",
         ]
         .map(String::from);
         let disposable = DISPOSABLE.map(|name| format!("{name}/file"));

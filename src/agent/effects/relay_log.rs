@@ -5,7 +5,6 @@
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use rustix::fs::{Access, access};
 use tokio::task::spawn_blocking;
@@ -108,7 +107,7 @@ fn copy(state_dir: &Path, files: ServerFiles, about: About) -> Result<Option<(Pa
     }
 
     let timestamp = clock::wall().0.replace([':', '-'], "");
-    diverged::save_in(&directory, &timestamp, about, &parts, Path::new(TOOL))
+    diverged::save_in(&directory, &timestamp, about, parts, Path::new(TOOL))
         .map(Some)
         .map_err(|error| cannot_write(&directory, &error))
 }
@@ -166,7 +165,9 @@ fn whole_files(files: &ServerFiles, server_uuid: &str) -> io::Result<Vec<Part>> 
         let length = file.metadata()?.len();
         parts.push(Part {
             file: path,
-            source: Arc::new(file),
+            source: Box::new(file),
+            // An encrypted relay log is copied as it is.
+            key_file: None,
             head: 0,
             ranges: vec![(0, length)],
         });

@@ -11,10 +11,10 @@ use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use super::errant_binlogs::BinlogFindings;
+pub use super::errant_binlogs::Decryption;
 use crate::agent::context::TaskContext;
 use crate::agent::shared::ServerCell;
 use crate::os::clock;
-use crate::os::diverged::decrypted::{self, Client, Decrypted};
 use crate::os::diverged::{self, About, MAX_DECODE_BYTES, TOOL};
 use crate::os::mysqld::datadir;
 use crate::store;
@@ -31,12 +31,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Examines and saves errant transactions until the program ends.
 pub(crate) async fn watch_errant(ctx: TaskContext) {
     let mut changes = ctx.shared.server.changes();
-
-    // A killed process may have left decrypted binlogs, and there may be no later examination to remove them.
-    let state_dir = ctx.config.state_dir.clone();
-    if let Ok(Err(error)) = spawn_blocking(move || decrypted::clear(&state_dir)).await {
-        warn!(event = "diverged", %error, "cannot remove leftover decrypted binlogs from state_dir");
-    }
 
     let mut last_attempt: Option<Instant> = None;
     while changes.changed().await.is_ok() {
@@ -89,21 +83,12 @@ fn next_work(server: &Server, schema: &str, last_attempt: Option<Instant>) -> Wo
 async fn examine_in_background(ctx: &TaskContext, request: ExamineRequest) {
     let topology = ctx.snapshot.borrow().topology.record().cloned();
     let state_dir = ctx.config.state_dir.clone();
-    let target = ctx.target.clone();
+    let decryption = Decryption {
+        target: ctx.target.clone(),
+        key_file: ctx.config.archive_key_file.clone(),
+    };
 
-    let examined = spawn_blocking(move || {
-        // Only encrypted logs need the login. Without it, the tool fails and its error is reported.
-        let verified = target.verified();
-        let login = verified
-            .as_ref()
-            .map(|(target, _socket)| target.option_file())
-            .unwrap_or_default();
-        let client = Client {
-            tool: TOOL.as_ref(),
-            login: &login,
-        };
-        examine(&state_dir, &request, topology.as_ref(), client)
-    });
+    let examined = spawn_blocking(move || examine(&state_dir, &request, topology.as_ref(), &decryption, TOOL.as_ref()));
     let Ok(examined) = examined.await else { return };
 
     let previous = ctx.shared.server.inspect(|server| server.examined.clone());
@@ -164,13 +149,14 @@ fn examine_request(server: &Server, schema: &str) -> Option<ExamineRequest> {
     })
 }
 
-/// Classifies and saves the errant transactions, unless a copy of this set exists. Blocks on disk I/O. `client` decodes
-/// the copy and reads encrypted binlogs.
+/// Classifies and saves the errant transactions, unless a copy of this set exists. `tool` decodes the copy. Call it on
+/// a blocking thread of the runtime.
 pub fn examine(
     state_dir: &Path,
     request: &ExamineRequest,
     topology: Option<&Topology>,
-    client: Client<'_>,
+    decryption: &Decryption,
+    tool: &Path,
 ) -> Examined {
     let ExamineRequest { extra, server_uuid, .. } = request;
     if let Some((path, about)) = diverged::existing(state_dir, server_uuid, extra) {
@@ -178,9 +164,7 @@ pub fn examine(
     }
 
     let budget = datadir::copy_budget(state_dir).max(MAX_DECODE_BYTES);
-    // This must live until the copy is made, which reads the decrypted files.
-    let decrypted = Decrypted::new(state_dir, client);
-    let findings = match read_binlogs(state_dir, request, &decrypted, budget) {
+    let findings = match read_binlogs(state_dir, request, decryption, budget) {
         Ok(findings) => findings,
         Err(why) => {
             let verdict = Verdict {
@@ -202,14 +186,14 @@ pub fn examine(
         };
     }
 
-    classify_and_save(state_dir, request, topology, &findings, client)
+    classify_and_save(state_dir, request, topology, findings, tool)
 }
 
 /// Looks the errant transactions up in the server's binlogs. `budget` is the size limit of their copy in bytes.
 fn read_binlogs(
     state_dir: &Path,
     request: &ExamineRequest,
-    decrypted: &Decrypted<'_>,
+    decryption: &Decryption,
     budget: u64,
 ) -> Result<BinlogFindings, Message> {
     let Some(mut files) = request.files.clone() else {
@@ -223,7 +207,7 @@ fn read_binlogs(
         &request.server_uuid,
         &request.extra,
         &request.schema,
-        decrypted,
+        decryption,
         budget,
     )
 }
@@ -233,8 +217,8 @@ fn classify_and_save(
     state_dir: &Path,
     request: &ExamineRequest,
     topology: Option<&Topology>,
-    findings: &BinlogFindings,
-    client: Client<'_>,
+    findings: BinlogFindings,
+    tool: &Path,
 ) -> Examined {
     let ExamineRequest { extra, server_uuid, .. } = request;
     let incarnations = former_incarnations(state_dir);
@@ -247,12 +231,12 @@ fn classify_and_save(
         epoch: topology.map_or(0, |topology| topology.epoch),
         unacknowledged: verdict.unacknowledged.clone(),
         why: verdict.why.clone(),
-        cut: findings.copy.omitted.clone(),
+        cut: findings.copy.omitted,
         not_decoded: None,
     };
 
     let timestamp = clock::wall().0.replace([':', '-'], "");
-    match diverged::save(state_dir, &timestamp, about, &findings.copy.parts, client.tool) {
+    match diverged::save(state_dir, &timestamp, about, findings.copy.parts, tool) {
         Ok((path, about)) => examined_from_copy(extra, &path, about),
         Err(error) => {
             let problem = format!(
@@ -260,7 +244,7 @@ fn classify_and_save(
                 state_dir.join("diverged").display(),
                 RETRY_INTERVAL.as_secs()
             );
-            let why = Message::new(problem).with_hint("free disk space there");
+            let why = Message::new(problem).with_hint("free disk space there, or correct what the error names");
             examined_without_copy(extra, verdict, Some(why))
         }
     }
@@ -306,12 +290,9 @@ fn former_incarnations(state_dir: &Path) -> Vec<FormerIncarnation> {
 mod tests {
     use std::fs;
 
-    use tokio::time::{sleep, timeout};
-
     use super::*;
-    use crate::agent::run;
+    use crate::mysql::connection::{Location, Target};
 
-    /// Covers a host without `mysqlbinlog`.
     #[test]
     fn encrypted_binlog_hint_is_given_once() {
         let dir = tempfile::tempdir().unwrap();
@@ -319,7 +300,7 @@ mod tests {
         fs::write(at("auto.cnf"), "[auto]\nserver-uuid=u\n").unwrap();
         fs::write(at("binlog.index"), "./binlog.000007\n./binlog.000008\n").unwrap();
         for file in ["binlog.000007", "binlog.000008"] {
-            fs::write(at(file), b"\xfdbin").unwrap();
+            fs::write(at(file), b"\xfdbin".repeat(200)).unwrap();
         }
         let files = ServerFiles {
             datadir: dir.path().display().to_string(),
@@ -334,20 +315,16 @@ mod tests {
             files: Some(files),
             schema: "mysql_ha".into(),
         };
-        let attempt = || {
-            examine(
-                &at("state"),
-                &request,
-                None,
-                Client {
-                    tool: "no-such-tool".as_ref(),
-                    login: "",
-                },
-            )
+        let decryption = Decryption {
+            target: Target::new(Location::Socket(at("no-server.sock")), "agent", "secret"),
+            key_file: at("key"),
         };
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let _context = runtime.enter();
+        let attempt = || examine(&at("state"), &request, None, &decryption, TOOL.as_ref());
         let error = attempt().error.unwrap().to_string();
         assert!(
-            error.ends_with(&format!("--include-gtids='{extra}' --to-last-log binlog.000007")),
+            error.ends_with(&format!("--include-gtids='{extra}' binlog.000008")),
             "{error}"
         );
         let server = ServerCell::default();
@@ -378,24 +355,5 @@ mod tests {
         for (numbers, whole) in [("1-3", false), ("1-2", true), ("2-3", true)] {
             assert_eq!(replaces(numbers, whole), None, "{numbers}");
         }
-    }
-
-    #[tokio::test]
-    async fn leftover_decrypted_files_are_removed_at_startup() {
-        let dir = tempfile::tempdir().unwrap();
-        let leftover = dir.path().join("decrypted");
-        fs::create_dir(&leftover).unwrap();
-        let mut config = crate::config::tests::config_with("");
-        config.state_dir = dir.path().to_owned();
-        let node = run::node_config(&config, "instance", true).unwrap();
-        tokio::spawn(watch_errant(TaskContext::idle(config, node)));
-        let gone = async {
-            while leftover.exists() {
-                sleep(Duration::from_millis(1)).await;
-            }
-        };
-        timeout(RETRY_INTERVAL, gone)
-            .await
-            .expect("the directory was not removed");
     }
 }

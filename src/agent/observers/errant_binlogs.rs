@@ -1,14 +1,13 @@
 //! Locates errant transactions in the server's binlog files, for [`super::diverged`]. Blocks on disk I/O.
 
-use std::fs::File;
-use std::io::{self, BufReader};
+use std::io::{BufReader, Read, Seek};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use crate::binlog::event::BinlogError;
+use crate::binlog::event::{BinlogError, ENCRYPTION_HEADER};
 use crate::binlog::extract::{self, Preamble, ScanResult};
-use crate::os::diverged::Part;
-use crate::os::diverged::decrypted::Decrypted;
+use crate::mysql::connection::Target;
+use crate::mysql::restore::download::Download;
+use crate::os::diverged::{Log, Part};
 use crate::os::mysqld::datadir;
 use mysql_ha_core::model::facts::ServerFiles;
 use mysql_ha_core::model::gtid::GtidSet;
@@ -19,6 +18,14 @@ use mysql_ha_core::recovery::divergence::Trace;
 const MAX_TRANSACTIONS: usize = 100_000;
 /// Read buffer size in bytes.
 const BUFFER_BYTES: usize = 1 << 18;
+
+/// What it takes to copy from an encrypted log.
+pub struct Decryption {
+    /// The local server, which alone can read the log.
+    pub target: Target,
+    /// The key with which the copy is encrypted again.
+    pub key_file: PathBuf,
+}
 
 /// What the binlogs contain of the errant transactions.
 pub(super) struct BinlogFindings {
@@ -47,8 +54,8 @@ struct BinlogFile {
 
 struct Scan {
     found: ScanResult,
-    /// The descriptor that `found` was read from.
-    source: Arc<File>,
+    /// What `found` was read from.
+    source: Box<dyn Log>,
 }
 
 impl BinlogFindings {
@@ -59,7 +66,7 @@ impl BinlogFindings {
         server_uuid: &str,
         extra: &GtidSet,
         schema: &str,
-        decrypted: &Decrypted<'_>,
+        decryption: &Decryption,
         budget: u64,
     ) -> Result<Self, Message> {
         let datadir = Path::new(&files.datadir);
@@ -71,33 +78,28 @@ impl BinlogFindings {
             return Err(Message::new(problem).with_hint(hint));
         }
 
-        let mut logs = relevant_logs(files, extra, decrypted)?;
+        let mut logs = relevant_logs(files, extra, decryption)?;
         for index in 0..logs.len() {
             let log = &logs[index];
             if !may_contain(log, logs.get(index + 1), extra) {
                 continue;
             }
 
-            let opened = if log.encrypted {
-                let decrypted_path = decrypted
-                    .file(&log.path)
-                    .map_err(|why| manual_decryption_hint(&logs[0].path, extra, why))?;
-                File::open(decrypted_path)
-            } else {
-                datadir::open_binary_log(files, &log.path)
-            };
-            let (mut reader, length) = buffered(&log.path, opened)?;
+            let server = log.encrypted.then_some(&decryption.target);
+            let (mut source, length) = open(files, &log.path, server)?;
+            let failed = |error: BinlogError| parse_error(&log.path, &error, server.map(|_| extra));
 
-            let found = extract::read(&mut reader, length, extra, schema, MAX_TRANSACTIONS)
-                .map_err(|error| parse_error(&log.path, &error))?;
-            let source = Arc::new(reader.into_inner());
+            let found =
+                extract::read(buffered(&mut source), length, extra, schema, MAX_TRANSACTIONS).map_err(failed)?;
+            // This also closes a download's connection.
+            source.rewind().map_err(|error| failed(error.into()))?;
             logs[index].scan = Some(Scan { found, source });
         }
 
         Ok(Self {
-            copy: plan_copy(&logs, extra, budget),
             traces: traces(&logs),
             only_heartbeats: are_all_heartbeats(&logs, extra),
+            copy: plan_copy(logs, extra, budget, &decryption.key_file),
         })
     }
 }
@@ -113,29 +115,28 @@ fn may_contain(log: &BinlogFile, next: Option<&BinlogFile>, gtids: &GtidSet) -> 
 }
 
 /// Returns the binlogs that may contain `extra`, oldest first, going back to a start of mysqld.
-fn relevant_logs(files: &ServerFiles, extra: &GtidSet, decrypted: &Decrypted<'_>) -> Result<Vec<BinlogFile>, Message> {
+fn relevant_logs(files: &ServerFiles, extra: &GtidSet, decryption: &Decryption) -> Result<Vec<BinlogFile>, Message> {
     let index = Path::new(&files.index);
     let paths = datadir::binary_logs(index, Path::new(&files.datadir)).map_err(|error| read_error(index, &error))?;
 
     let mut logs = Vec::new();
     for path in paths.iter().rev() {
-        let (reader, length) = buffered(path, datadir::open_binary_log(files, path))?;
-        let parsed = extract::read_preamble(reader, length);
-        let encrypted = matches!(parsed, Err(BinlogError::Encrypted));
-        let preamble = if encrypted {
-            decrypted
-                .head(path, read_decrypted_preamble)
-                .map_err(|why| manual_decryption_hint(&paths[0], extra, why))?
-        } else {
-            parsed.map_err(|error| parse_error(path, &error))?
+        let read_preamble = |server| {
+            let (source, length) = open(files, path, server)?;
+            Ok::<_, Message>(extract::read_preamble(buffered(source), length))
         };
+        let mut parsed = read_preamble(None)?;
+        let encrypted = matches!(parsed, Err(BinlogError::Encrypted));
+        if encrypted {
+            parsed = read_preamble(Some(&decryption.target))?;
+        }
+        let preamble = parsed.map_err(|error| parse_error(path, &error, encrypted.then_some(extra)))?;
 
         let none_in_older_logs = extra.subtract(&preamble.previous) == *extra;
         let is_oldest_needed = preamble.at_start && none_in_older_logs;
-        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         logs.push(BinlogFile {
             path: path.clone(),
-            name,
+            name: file_name(path),
             encrypted,
             preamble,
             scan: None,
@@ -149,16 +150,26 @@ fn relevant_logs(files: &ServerFiles, extra: &GtidSet, decrypted: &Decrypted<'_>
     Ok(logs)
 }
 
-fn read_decrypted_preamble(path: &Path) -> Result<Preamble, Message> {
-    let (reader, length) = buffered(path, File::open(path))?;
-    extract::read_preamble(reader, length).map_err(|error| Message::new(error.to_string()))
+fn file_name(path: &Path) -> String {
+    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-/// Returns a buffered reader and the file's current length.
-fn buffered(path: &Path, opened: io::Result<File>) -> Result<(BufReader<File>, u64), Message> {
-    let file = opened.map_err(|error| read_error(path, &error))?;
+/// Opens a log, and returns its current length too. An encrypted one is read through its `server`.
+fn open(files: &ServerFiles, path: &Path, server: Option<&Target>) -> Result<(Box<dyn Log>, u64), Message> {
+    let file = datadir::open_binary_log(files, path).map_err(|error| read_error(path, &error))?;
     let length = file.metadata().map_err(|error| read_error(path, &error))?.len();
-    Ok((BufReader::with_capacity(BUFFER_BYTES, file), length))
+
+    Ok(match server {
+        Some(target) => {
+            let download = Download::new(target.clone(), file_name(path));
+            (Box::new(download), length.saturating_sub(ENCRYPTION_HEADER))
+        }
+        None => (Box::new(file), length),
+    })
+}
+
+fn buffered(source: impl Read) -> impl Read {
+    BufReader::with_capacity(BUFFER_BYTES, source)
 }
 
 fn read_error(path: &Path, error: &dyn std::fmt::Display) -> Message {
@@ -166,25 +177,24 @@ fn read_error(path: &Path, error: &dyn std::fmt::Display) -> Message {
         .with_hint("run the agent as root with CAP_DAC_OVERRIDE, or as mysqld's user")
 }
 
-fn parse_error(path: &Path, error: &dyn std::fmt::Display) -> Message {
-    Message::new(format!("cannot parse {}: {error}", path.display()))
-        .with_hint("read the file with mysqlbinlog --include-gtids")
-}
+/// Explains how to read the log manually. `encrypted` has the errant GTIDs if only mysqld can read it.
+fn parse_error(path: &Path, error: &BinlogError, encrypted: Option<&GtidSet>) -> Message {
+    let Some(extra) = encrypted else {
+        return Message::new(format!("cannot parse {}: {error}", path.display()))
+            .with_hint("read the file with mysqlbinlog --include-gtids");
+    };
 
-/// Explains how to read encrypted binlogs manually. Only mysqld has the key.
-fn manual_decryption_hint(oldest: &Path, extra: &GtidSet, why: Message) -> Message {
-    let oldest = oldest.file_name().unwrap_or_default().to_string_lossy();
-    let command = format!(
-        "mysqlbinlog --read-from-remote-server --user=root --password --verbose --include-gtids='{extra}' \
-         --to-last-log {oldest}"
-    );
-
-    why.context("cannot read the encrypted binlog (binlog_encryption) through the server")
-        .with_hint(command)
+    let name = file_name(path);
+    Message::new(format!(
+        "{name} is encrypted, and reading it through the server has failed: {error}"
+    ))
+    .with_hint(format!(
+        "mysqlbinlog --read-from-remote-server --user=root --password --verbose --include-gtids='{extra}' {name}"
+    ))
 }
 
 /// Selects the errant transactions to copy, oldest first, up to `MAX_TRANSACTIONS` and `budget` bytes.
-fn plan_copy(logs: &[BinlogFile], extra: &GtidSet, budget: u64) -> CopyPlan {
+fn plan_copy(logs: Vec<BinlogFile>, extra: &GtidSet, budget: u64, key_file: &Path) -> CopyPlan {
     let mut parts = Vec::new();
     let mut copied = GtidSet::new();
     let mut bytes = 0;
@@ -192,7 +202,7 @@ fn plan_copy(logs: &[BinlogFile], extra: &GtidSet, budget: u64) -> CopyPlan {
     let mut reached_limit = false;
 
     for log in logs {
-        let Some(scan) = &log.scan else { continue };
+        let Some(scan) = log.scan else { continue };
 
         let mut ranges: Vec<(u64, u64)> = Vec::new();
         for transaction in &scan.found.wanted {
@@ -214,8 +224,9 @@ fn plan_copy(logs: &[BinlogFile], extra: &GtidSet, budget: u64) -> CopyPlan {
 
         if !ranges.is_empty() {
             parts.push(Part {
-                file: log.path.clone(),
-                source: scan.source.clone(),
+                file: log.path,
+                source: scan.source,
+                key_file: log.encrypted.then(|| key_file.to_owned()),
                 head: log.preamble.head,
                 ranges,
             });

@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use crate::agent::context::TaskContext;
-use crate::binlog::event::BinlogError;
+use crate::binlog::event::{BinlogError, ENCRYPTION_HEADER};
 use crate::binlog::extract;
 use crate::local_server::target::control_settings;
 use crate::mysql::actions::control::Control;
@@ -31,8 +31,6 @@ const BUFFER_BYTES: usize = 1 << 18;
 const RECEIPT_TIMEOUT: Duration = Duration::from_secs(2);
 const RECEIPT_POLL: Duration = Duration::from_millis(50);
 
-/// Positions in an encrypted log do not count its header.
-const ENCRYPTION_HEADER_BYTES: u64 = 512;
 /// The event with which a shutdown ends the log. No replica receives it, and no transaction ends with one as short.
 const STOP_EVENT_BYTES: u64 = 23;
 
@@ -115,7 +113,7 @@ fn read(files: &ServerFiles, schema: &str) -> Result<Log, AnyError> {
     match extract::up_to_last_write(reader, length, schema) {
         Err(BinlogError::Encrypted) => Ok(Log::Encrypted(LogEnd {
             name: path.file_name().unwrap_or_default().to_string_lossy().into_owned(),
-            position: length.saturating_sub(ENCRYPTION_HEADER_BYTES + STOP_EVENT_BYTES),
+            position: length.saturating_sub(ENCRYPTION_HEADER + STOP_EVENT_BYTES),
         })),
         gtids => Ok(Log::Plain(gtids?)),
     }

@@ -43,6 +43,7 @@ const HELP_GROUPS: [(&str, &[&str]); 3] = [
             "bootstrap",
             "rejoin",
             "restore",
+            "decrypt",
             "handover",
             "fence",
             "unfence",

@@ -164,6 +164,19 @@ pub enum CliCommand {
     #[command(after_help = restore::EXAMPLES)]
     Restore(RestoreArgs),
 
+    /// Print a file that the agent has saved in encrypted form
+    ///
+    /// For a binary log, run: mysql-ha-agent decrypt FILE | mysqlbinlog --verbose -
+    Decrypt {
+        /// A file in state_dir whose name ends in .enc
+        #[arg(value_name = "FILE")]
+        file: PathBuf,
+
+        /// The key; with it, no configuration is needed [default: archive_key_file]
+        #[arg(long, value_name = "PATH")]
+        key_file: Option<PathBuf>,
+    },
+
     /// Make this server the first primary of a new cluster
     Bootstrap,
 
@@ -345,6 +358,7 @@ mod tests {
           bootstrap    Make this server the first primary of a new cluster
           rejoin       Attach this server to the cluster as a replica
           restore      Take this replica back in time while the cluster keeps running
+          decrypt      Print a file that the agent has saved in encrypted form
           handover     Switch over to the best candidate if this server is the primary
           fence        Make this server read-only, by force if necessary, and release its lease
           unfence      Make this server eligible again after a manual fence
@@ -444,6 +458,7 @@ mod tests {
             ("standby override", "standby override"),
             ("standby remove", "standby remove"),
             ("route", "route"),
+            ("decrypt file.enc --key-file key", "decrypt"),
             ("config show", "config show"),
             ("config test", "config test"),
         ] {

@@ -102,16 +102,7 @@ impl Logs {
 
     /// Reads from `start` to the end of [`Self::executed`].
     pub(crate) async fn read(&self, start: &Position) -> Result<Reader<'_>, MysqlError> {
-        let conn = Connection::open(&self.target, STATEMENT_TIMEOUT).await?;
-        let at = conn.at().to_owned();
-
-        // The driver registers as a replica. The server would never forget one with the id 0.
-        let request = BinlogStreamRequest::new(unused_server_id())
-            .with_non_blocking()
-            .with_filename(start.file.as_bytes())
-            .with_pos(start.offset);
-        let stream = timed(&at, conn.into_driver().get_binlog_stream(request)).await?;
-
+        let (stream, at) = open_stream(&self.target, start).await?;
         let first_file = self
             .files
             .iter()
@@ -128,6 +119,20 @@ impl Logs {
     }
 }
 
+/// Requests the events from `start` to the end of the logs. Also returns the server's address, for errors.
+pub(super) async fn open_stream(target: &Target, start: &Position) -> Result<(BinlogStream, String), MysqlError> {
+    let conn = Connection::open(target, STATEMENT_TIMEOUT).await?;
+    let at = conn.at().to_owned();
+
+    // The driver registers as a replica. The server would never forget one with the id 0.
+    let request = BinlogStreamRequest::new(unused_server_id())
+        .with_non_blocking()
+        .with_filename(start.file.as_bytes())
+        .with_pos(start.offset);
+    let stream = timed(&at, conn.into_driver().get_binlog_stream(request)).await?;
+    Ok((stream, at))
+}
+
 /// Returns a random `server_id` in the upper half of the 32-bit range.
 pub(super) fn unused_server_id() -> u32 {
     let random_bits = RandomState::new().hash_one(()) as u32;
@@ -140,7 +145,7 @@ async fn gtids_before(conn: &mut Connection, file: &str) -> Result<GtidSet, Mysq
     conn.row(&sql, READ_TIMEOUT).await?.gtids("Info", conn.at())
 }
 
-fn start_of(file: &str) -> Position {
+pub(super) fn start_of(file: &str) -> Position {
     Position {
         file: file.to_owned(),
         offset: FIRST_EVENT,
@@ -148,7 +153,7 @@ fn start_of(file: &str) -> Position {
 }
 
 /// Runs a driver call with [`READ_TIMEOUT`], and turns its panics into errors. `at` names the server in an error.
-async fn timed<T>(at: &str, call: impl Future<Output = mysql_async::Result<T>>) -> Result<T, MysqlError> {
+pub(super) async fn timed<T>(at: &str, call: impl Future<Output = mysql_async::Result<T>>) -> Result<T, MysqlError> {
     let call = async {
         driver::contained(call)
             .await
@@ -417,13 +422,13 @@ fn transaction(event: &Event) -> Option<Transaction> {
 }
 
 /// Returns the offset at which an event starts. Its header has the offset at which it ends.
-fn start_offset(event: &Event) -> u64 {
+pub(super) fn start_offset(event: &Event) -> u64 {
     let header = event.header();
     header.log_pos().wrapping_sub(header.event_size()).into()
 }
 
 /// Returns whether the event has a checksum that does not match its contents.
-fn has_wrong_checksum(event: &Event) -> bool {
+pub(super) fn has_wrong_checksum(event: &Event) -> bool {
     let computed = event.calc_checksum(BinlogChecksumAlg::BINLOG_CHECKSUM_ALG_CRC32);
     event
         .checksum()

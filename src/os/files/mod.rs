@@ -4,6 +4,7 @@ pub(crate) mod background_io;
 mod checksum;
 pub(crate) mod compression;
 pub(crate) mod directory;
+pub mod encrypted;
 pub(crate) mod errors;
 pub mod lease_file;
 pub mod presence;

@@ -2,14 +2,15 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::io::{self, BufWriter, Write};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use rustix::fs::{AtFlags, CWD, OFlags, unlinkat};
 
 use super::untrusted::{self, RegularFile};
+use crate::os::files::encrypted::Output;
 use crate::os::files::presence;
 use crate::os::files::private::ROOT;
 use mysql_ha_core::model::facts::ServerFiles;
@@ -374,20 +375,20 @@ const IN_USE_FLAG: u8 = 1;
 /// # Errors
 /// An I/O error occurs, or `cancelled` returns true.
 pub(crate) fn excerpt(
-    file: &File,
+    mut file: impl Read + Seek,
     head: u64,
     ranges: &[(u64, u64)],
-    to: File,
+    mut writer: Output,
     cancelled: &dyn Fn() -> bool,
 ) -> io::Result<()> {
-    let mut writer = BufWriter::new(to);
     if head > 0 {
-        writer.write_all(&read_header_as_closed(file, head)?)?;
+        writer.write_all(&read_header_as_closed(&mut file, head)?)?;
     }
 
     let mut buffer = vec![0; CHUNK];
     let mut unsynced_bytes = 0;
     for &(start, end) in ranges {
+        file.seek(SeekFrom::Start(start))?;
         for offset in (start..end).step_by(CHUNK) {
             if cancelled() {
                 return Err(io::Error::new(io::ErrorKind::TimedOut, "copying timed out"));
@@ -395,27 +396,27 @@ pub(crate) fn excerpt(
 
             let chunk_length = (end - offset).min(CHUNK as u64) as usize;
             let chunk = &mut buffer[..chunk_length];
-            file.read_exact_at(chunk, offset)?;
+            file.read_exact(chunk)?;
             writer.write_all(chunk)?;
 
             unsynced_bytes += chunk_length;
             if unsynced_bytes >= SYNC_INTERVAL {
-                writer.get_ref().sync_data()?;
+                writer.sync()?;
                 unsynced_bytes = 0;
             }
         }
     }
 
-    let copy = writer.into_inner().map_err(|error| error.into_error())?;
-    copy.sync_all()
+    writer.finish()?.sync_all()
 }
 
 /// Returns the first `length` bytes of a binary log with the in-use flag cleared. The checksum stays valid, because it
 /// is computed without that flag.
-fn read_header_as_closed(file: &File, length: u64) -> io::Result<Vec<u8>> {
+fn read_header_as_closed(mut file: impl Read + Seek, length: u64) -> io::Result<Vec<u8>> {
     let length = usize::try_from(length).map_err(io::Error::other)?;
     let mut header = vec![0; length];
-    file.read_exact_at(&mut header, 0)?;
+    file.rewind()?;
+    file.read_exact(&mut header)?;
 
     let Some(flags) = header.get_mut(FLAGS) else {
         return Err(io::Error::other("the format description event is missing"));

@@ -6,13 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use mysql_ha_agent::agent::observers::diverged::{ExamineRequest, examine};
+use mysql_ha_agent::agent::observers::diverged::{Decryption, ExamineRequest, examine};
 use mysql_ha_agent::binlog::event::BinlogError;
 use mysql_ha_agent::binlog::tail;
 use mysql_ha_agent::mysql::actions::control::ActionResult;
 use mysql_ha_agent::mysql::connection::Connection;
 use mysql_ha_agent::mysql::facts::{Reader, Reading};
-use mysql_ha_agent::os::diverged::decrypted::Client;
 use mysql_ha_agent::os::mysqld::datadir;
 use mysql_ha_agent::store;
 use mysql_ha_core::model::action::MysqlAction;
@@ -42,7 +41,7 @@ impl Bed {
     }
 
     async fn of(server: Server) -> Self {
-        server.root_runs(&["REPLACE INTO app.x VALUES (1)"]).await;
+        server.root_runs(&["REPLACE INTO app.x (id) VALUES (1)"]).await;
         let before = executed(&server).await;
         no_acknowledgement(&server).await;
         let mut connection = Connection::open(&server.agent(), LONG).await.unwrap();
@@ -129,23 +128,22 @@ impl Bed {
         datadir::newest_binary_log(&data.join("binlog.index"), &data).unwrap()
     }
 
+    fn decryption(&self) -> Decryption {
+        Decryption {
+            target: self.server.agent(),
+            key_file: self.state_dir.path().join("key"),
+        }
+    }
+
     /// Examines all transactions since `before` as errant.
     async fn examined(&mut self, topology: &Topology) -> Examined {
         self.asked.extra = executed(&self.server).await.subtract(&self.before);
         let (state_dir, asked, topology) = (self.state_dir.path().to_owned(), self.asked.clone(), topology.clone());
-        let (login, script) = (self.server.agent().option_file(), format!("#!/bin/sh\n{}\n", self.tool));
+        let (decryption, script) = (self.decryption(), format!("#!/bin/sh\n{}\n", self.tool));
         tokio::task::spawn_blocking(move || {
             let tool = state_dir.join("tool");
             write_program(&tool, &script);
-            examine(
-                &state_dir,
-                &asked,
-                Some(&topology),
-                Client {
-                    tool: &tool,
-                    login: &login,
-                },
-            )
+            examine(&state_dir, &asked, Some(&topology), &decryption, &tool)
         })
         .await
         .unwrap()
@@ -370,53 +368,34 @@ async fn reports_transactions_that_cannot_be_saved() {
         bed.state_dir.path(),
         &asked,
         None,
-        Client {
-            tool: "no-such-tool".as_ref(),
-            login: "",
-        },
+        &bed.decryption(),
+        "no-such-tool".as_ref(),
     );
     assert!(found.error.unwrap().to_string().contains("same host"));
 }
 
-impl Bed {
-    /// Makes remote `mysqlbinlog` hang at the end of every file but the newest, so reading one in full never finishes.
-    fn with_endless_files(&mut self) {
-        let (newest, tool) = (self.newest(), program("mysqlbinlog"));
-        let newest = newest.file_name().unwrap().to_str().unwrap();
-        let endless = format!("*--read-from-remote-server*) {tool} \"$@\"; exec sleep 1000 ;;");
-        self.tool = format!("case \"$*\" in *{newest}) ;; {endless} esac\n{}", self.tool);
-    }
-
-    /// Gives `mysqlbinlog` a `.mylogin.cnf` that points to an unused port.
-    fn with_a_login_file(&mut self) {
-        let home = self.state_dir.path();
-        let set = format!("{} set --host=127.0.0.1 --port=1", program("mysql_config_editor"));
-        let mut editor = Command::new("sh");
-        editor
-            .args(["-c", &set])
-            .env("MYSQL_TEST_LOGIN_FILE", home.join(".mylogin.cnf"));
-        assert!(editor.status().unwrap().success());
-        self.tool = format!("export HOME={}\n{}", home.display(), self.tool);
-    }
-}
-
-/// Only mysqld has the key, so `mysqlbinlog` reads through the server. For most files it reads only the header.
+/// Only mysqld has the key of its logs. The copy gets ours, and needs no `mysqlbinlog`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn encrypted_binlog_is_saved_and_classified() {
     let mut server = Server::start_with(encrypted).await;
-    server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
+    server
+        .root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY, v TEXT)"])
+        .await;
     for (orderly, insert, row) in [
-        (false, "INSERT INTO app.x VALUES (70)", "@1=70"),
-        (true, "INSERT INTO app.x VALUES (71)", "@1=71"),
+        (false, "INSERT INTO app.x VALUES (70, 'a canary')", "@1=70"),
+        (true, "INSERT INTO app.x VALUES (71, 'a canary')", "@1=71"),
     ] {
         let mut bed = Bed::of(server).await;
         bed.server.root_runs(&["FLUSH BINARY LOGS", "FLUSH BINARY LOGS"]).await;
-        bed.with_endless_files();
-        bed.with_a_login_file();
+        bed.tool = "exit 1".into();
         if orderly {
             bed.server
-                .root_runs(&["SET GLOBAL rpl_semi_sync_source_enabled=OFF", insert])
+                .root_runs(&[
+                    "SET GLOBAL rpl_semi_sync_source_enabled=OFF",
+                    "SET binlog_transaction_compression=ON",
+                    insert,
+                ])
                 .await;
             assert!(bed.server.terminate().await.success());
         } else {
@@ -427,14 +406,25 @@ async fn encrypted_binlog_is_saved_and_classified() {
         }
         bed.server.restart_with(&["--binlog-encryption=ON"]).await;
         let found = bed.examined(&topology()).await;
-        assert!(found.whole, "{found:?}");
+        assert!(found.whole && found.error.is_none(), "{found:?}");
         assert_eq!(found.verdict.unacknowledged.is_empty(), orderly, "{found:?}");
         assert_eq!(found.verdict.why.contains("shut down cleanly"), orderly, "{found:?}");
-        assert!(read(found.copy.unwrap().as_ref()).contains(row));
-        assert!(
-            !bed.state_dir.path().join("decrypted").exists(),
-            "the decrypted files must be removed"
+        let search = Command::new("grep")
+            .args(["-r", "a canary"])
+            .arg(bed.state_dir.path())
+            .status();
+        assert_eq!(search.unwrap().code(), Some(1), "state_dir has the row in clear text");
+
+        let decrypt = format!(
+            "{} decrypt {}/*.enc --key-file {} | {} --verbose --verify-binlog-checksum -",
+            env!("CARGO_BIN_EXE_mysql-ha-agent"),
+            found.copy.unwrap(),
+            bed.decryption().key_file.display(),
+            program("mysqlbinlog")
         );
+        let output = Command::new("sh").args(["-c", &decrypt]).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stdout).contains(row));
         server = bed.server;
     }
 }

@@ -4,19 +4,18 @@
 //! diverged/20261201T000000.000Z/about.json         the GTIDs, the server, and which may have been acknowledged
 //!                               binlog.000007      the raw events, readable by mysqlbinlog
 //!                               binlog.000007.txt  the decoded text, if mysqlbinlog is installed
+//!                               binlog.000008.enc  the events of an encrypted log, for `decrypt`
 //! ```
 
-pub mod decrypted;
-
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::files::encrypted::{self, Key, Output};
 use super::files::errors::if_exists;
 use super::mysqld::datadir::excerpt;
 use mysql_ha_core::model::gtid::GtidSet;
@@ -50,12 +49,18 @@ pub(crate) struct About {
     pub not_decoded: Option<Message>,
 }
 
+/// The content of a binary log.
+pub(crate) trait Log: Read + Seek + Send {}
+
+impl<T: Read + Seek + Send> Log for T {}
+
 /// The parts of one binary log file to copy.
-#[derive(Debug, Clone)]
 pub(crate) struct Part {
     pub file: PathBuf,
-    /// The descriptor that was scanned. The path may lead elsewhere by now.
-    pub source: Arc<File>,
+    /// What was scanned. The path may lead elsewhere by now.
+    pub source: Box<dyn Log>,
+    /// The key with which to encrypt the copy.
+    pub key_file: Option<PathBuf>,
     /// The offset at which the header events end. 0 if `ranges` has the whole file.
     pub head: u64,
     /// The start and end offsets of each range to copy.
@@ -124,7 +129,7 @@ pub(crate) fn save(
     state_dir: &Path,
     at: &str,
     about: About,
-    parts: &[Part],
+    parts: Vec<Part>,
     tool: &Path,
 ) -> io::Result<(PathBuf, About)> {
     let parent = archive_dir(state_dir);
@@ -143,7 +148,7 @@ pub(crate) fn save_in(
     parent: &Path,
     at: &str,
     mut about: About,
-    parts: &[Part],
+    parts: Vec<Part>,
     tool: &Path,
 ) -> io::Result<(PathBuf, About)> {
     let draft = parent.join(format!("{at}.new"));
@@ -167,7 +172,7 @@ fn create_private_file(path: &Path) -> io::Result<File> {
 
 /// Writes and syncs all files of a copy in the directory `draft`. Decoding stops at the first part that cannot be
 /// decoded in full, and `about.not_decoded` then says why.
-fn write_draft(draft: &Path, about: &mut About, parts: &[Part], tool: &Path) -> io::Result<()> {
+fn write_draft(draft: &Path, about: &mut About, parts: Vec<Part>, tool: &Path) -> io::Result<()> {
     create_private_dir(draft)?;
 
     for part in parts {
@@ -175,12 +180,13 @@ fn write_draft(draft: &Path, about: &mut About, parts: &[Part], tool: &Path) -> 
             return Err(io::Error::other("the binlog path has no file name"));
         };
 
-        let raw_path = draft.join(name);
-        let raw_file = create_private_file(&raw_path)?;
+        let key = part.key_file.as_deref().map(Key::read_or_create).transpose()?;
+        let raw_path = encrypted::name(&draft.join(name), key.as_ref());
+        let output = Output::new(create_private_file(&raw_path)?, key.as_ref())?;
         let never_cancelled = || false;
-        excerpt(&part.source, part.head, &part.ranges, raw_file, &never_cancelled)?;
+        excerpt(part.source, part.head, &part.ranges, output, &never_cancelled)?;
 
-        if about.not_decoded.is_none() {
+        if key.is_none() && about.not_decoded.is_none() {
             let mut text_name = name.to_owned();
             text_name.push(".txt");
             about.not_decoded = decode(&raw_path, &draft.join(text_name), tool)?;
@@ -305,7 +311,8 @@ mod tests {
         let file = dir.join("binlog.000001");
         fs::write(&file, (0..100).map(|byte| byte | 1).collect::<Vec<u8>>()).unwrap();
         Part {
-            source: File::open(&file).unwrap().into(),
+            source: Box::new(File::open(&file).unwrap()),
+            key_file: None,
             file,
             head: 30,
             ranges: vec![(40, 50), (70, 90)],
@@ -315,14 +322,13 @@ mod tests {
     #[test]
     fn copies_are_private_reused_and_kept() {
         let dir = tempfile::tempdir().unwrap();
-        let part = part(dir.path());
         for number in 1..=23 {
             let extra = format!("{UUID}:{number}");
             save(
                 dir.path(),
                 &format!("{number:03}"),
                 about(&extra),
-                std::slice::from_ref(&part),
+                vec![part(dir.path())],
                 TOOL.as_ref(),
             )
             .unwrap();
@@ -335,7 +341,7 @@ mod tests {
             (Some("023"), &about(&format!("{UUID}:23")))
         );
         assert!(existing(dir.path(), "another", &set(23)).is_none());
-        let bytes = fs::read(&part.file).unwrap();
+        let bytes = fs::read(dir.path().join("binlog.000001")).unwrap();
         let mut expected = [&bytes[..30], &bytes[40..50], &bytes[70..90]].concat();
         expected[FLAGS] &= !1;
         let raw = path.join("binlog.000001");
@@ -352,8 +358,7 @@ mod tests {
             not_decoded: None,
             ..about(&format!("{UUID}:1"))
         };
-        let part = part(dir.path());
-        let (_, saved) = save(dir.path(), "1", about, &[part], "no-such-tool".as_ref()).unwrap();
+        let (_, saved) = save(dir.path(), "1", about, vec![part(dir.path())], "no-such-tool".as_ref()).unwrap();
         assert!(
             saved
                 .not_decoded
@@ -366,16 +371,15 @@ mod tests {
     #[test]
     fn failed_copy_leaves_no_files() {
         let dir = tempfile::tempdir().unwrap();
-        let part = part(dir.path());
         let extra = format!("{UUID}:1");
         let beyond_the_end = Part {
             ranges: vec![(40, 500)],
-            ..part.clone()
+            ..part(dir.path())
         };
-        assert!(save(dir.path(), "1", about(&extra), &[beyond_the_end], TOOL.as_ref()).is_err());
+        assert!(save(dir.path(), "1", about(&extra), vec![beyond_the_end], TOOL.as_ref()).is_err());
         assert_eq!(archives(dir.path()).unwrap(), Vec::<PathBuf>::new());
         fs::create_dir_all(dir.path().join("diverged/0.new")).unwrap();
-        save(dir.path(), "1", about(&extra), &[part], TOOL.as_ref()).unwrap();
+        save(dir.path(), "1", about(&extra), vec![part(dir.path())], TOOL.as_ref()).unwrap();
         assert_eq!(archives(dir.path()).unwrap(), [dir.path().join("diverged/1")]);
     }
 }
