@@ -25,6 +25,7 @@ x-member: &member
   depends_on:
     install: {condition: service_completed_successfully}
     passwords: {condition: service_completed_successfully}
+    certificates: {condition: service_completed_successfully}
     zookeeper: {condition: service_started}
   healthcheck:
     test: [CMD, bash, -c, 'exec 3<> /dev/tcp/127.0.0.1/8008; printf "GET /read-only HTTP/1.0\r\n\r\n" >&3; grep -q "^HTTP.* 200" <&3']
@@ -52,10 +53,27 @@ services:
     command: [passwords]
     volumes: [secrets:/run/secrets/mysql-ha]
 
+  certificates:
+    <<: *agent
+    pull_policy: never
+    depends_on: [install]
+    user: root
+    command: [certificates]
+    volumes: [secrets:/run/secrets/mysql-ha, *settings, ca:/volumes/ca, zookeeper-tls:/volumes/zookeeper]
+
   zookeeper:
     image: ${ZOOKEEPER_IMAGE:-zookeeper:3.9}
-    environment: {ZOO_AUTOPURGE_PURGEINTERVAL: 1, ZOO_ADMINSERVER_ENABLED: "false"}
-    volumes: [zookeeper:/data, zookeeper-log:/datalog]
+    depends_on:
+      certificates: {condition: service_completed_successfully}
+    environment:
+      ZOO_AUTOPURGE_PURGEINTERVAL: 1
+      ZOO_ADMINSERVER_ENABLED: "false"
+      # Port 2181 speaks TLS to the clients that do.
+      JVMFLAGS: >-
+        -Dzookeeper.serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory
+        -Dzookeeper.client.portUnification=true -Dzookeeper.ssl.clientAuth=none
+        -Dzookeeper.ssl.keyStore.location=/tls/server.pem -Dzookeeper.ssl.keyStore.type=PEM
+    volumes: [zookeeper:/data, zookeeper-log:/datalog, zookeeper-tls:/tls:ro]
     restart: unless-stopped
 
   db1:
@@ -82,14 +100,16 @@ services:
     depends_on: [install, zookeeper]
     command: [route, --config, /etc/mysql-ha/router.yaml]
     ports: [127.0.0.1:6446:6446, 127.0.0.1:6447:6447, 127.0.0.1:6448:6448]
-    volumes: [*settings]
+    volumes: [*settings, ca:/run/secrets/mysql-ha:ro]
     restart: unless-stopped
 
 volumes:
   kit:
   secrets:
+  ca:
   zookeeper:
   zookeeper-log:
+  zookeeper-tls:
   db1:
   db1-agent:
   db2:

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use super::args::ContainerCommand;
 use crate::container::configure::configure;
 use crate::container::supervisor::{Orchestrator, supervise};
-use crate::container::{dump, install, lifecycle, passwords, start};
+use crate::container::{certificates, dump, install, lifecycle, passwords, start};
 use crate::os::runtime::exit::{Exit, SubcommandError};
 use mysql_ha_core::model::message::Message;
 
@@ -15,6 +15,7 @@ pub(super) async fn run(command: &ContainerCommand) -> Result<ExitCode, Subcomma
     match command {
         ContainerCommand::Install { directory } => install::install(directory).map_err(failed)?,
         ContainerCommand::Passwords { replace } => passwords::generate(replace).map_err(failed)?,
+        ContainerCommand::Certificates => certificates::generate().map_err(failed)?,
         ContainerCommand::Configure => configure().await?,
         ContainerCommand::Server(args) => {
             return supervise(Orchestrator::Kubernetes, &args.options).await.map_err(failed);

@@ -7,7 +7,7 @@ use std::path::Path;
 use strum::VariantArray;
 
 use super::environment::{self, variable};
-use super::files::{self, AGENT_YAML, CONFIG_DIR, PRIVATE, PUBLIC, SETTINGS, cannot};
+use super::files::{self, AGENT_YAML, CONFIG_DIR, PRIVATE, PUBLIC, SECRETS, SETTINGS, cannot};
 use super::log::log;
 use super::passwords::Password;
 use super::plan::{Restore, Volume};
@@ -136,7 +136,12 @@ fn take_over_copy(config: &Config, volume: &Volume) -> Result<(), Message> {
 
 fn write_option_files() -> Result<(), Message> {
     let own_options = files::read_optional(format!("{SETTINGS}/my.cnf"))?.unwrap_or_default();
-    files::write("/etc/mysql/conf.d/mysql-ha.cnf", MYSQL_OPTIONS, PUBLIC)?;
+    let mut options = MYSQL_OPTIONS.to_owned();
+    if Path::new(SECRETS).join("tls.crt").exists() {
+        options += &format!("ssl_ca = {SECRETS}/ca.crt\nssl_cert = {SECRETS}/tls.crt\nssl_key = {SECRETS}/tls.key\n");
+    }
+
+    files::write("/etc/mysql/conf.d/mysql-ha.cnf", &options, PUBLIC)?;
     files::write(
         "/etc/mysql/conf.d/zz-settings.cnf",
         &with_loose_plugin_options(&own_options),

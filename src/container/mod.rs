@@ -13,6 +13,7 @@
 
 mod accounts;
 mod apply;
+pub(crate) mod certificates;
 mod client;
 pub(crate) mod configure;
 pub(crate) mod dump;

@@ -197,11 +197,6 @@ agent.yaml: |
   {{- mergeOverwrite (include "sharedConfig" . | fromYaml) (include "memberConfig" . | fromYaml) .Values.agent.config | toYaml | nindent 2 }}
 my.cnf: |
   [mysqld]
-  {{- if .Values.tls.enabled }}
-  ssl_ca = /run/secrets/mysql-ha/ca.crt
-  ssl_cert = /run/secrets/mysql-ha/tls.crt
-  ssl_key = /run/secrets/mysql-ha/tls.key
-  {{- end }}
   {{- range $key, $value := .Values.mysql.config }}
   {{- /* YAML reads an unquoted ON or OFF as a boolean, and options such as event_scheduler accept none. */}}
   {{ $key }} = {{ kindIs "bool" $value | ternary (eq (toJson $value) "true" | ternary "ON" "OFF") (toRawJson $value) }}

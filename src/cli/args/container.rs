@@ -20,6 +20,9 @@ pub enum ContainerCommand {
         replace: Vec<Password>,
     },
 
+    /// Issue the certificates that are missing or about to expire
+    Certificates,
+
     /// Write agent.yaml and MySQL's option files
     Configure,
 
