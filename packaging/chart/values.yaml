@@ -28,6 +28,7 @@ auth:
 # A Secret to use instead. It needs root-password, agent-password, replication-password and zookeeper-password, and with
 # auth.username also app-password. The members apply a change of the first four by themselves. The password for
 # replication has at most 32 bytes. docs/reference/containers.md has the other limits.
+# With encrypted tables or binary logs, add archive-key: 32 or more random characters, which you never change.
 existingSecret: ""
 
 # The files *.sql, *.sql.gz and *.sh run once, in the order of their names, on the first primary of a new cluster.

@@ -9,7 +9,7 @@ use strum::VariantArray;
 use super::environment::{self, variable};
 use super::files::{self, AGENT_YAML, CONFIG_DIR, PRIVATE, PUBLIC, SECRETS, SETTINGS, cannot};
 use super::log::log;
-use super::passwords::Password;
+use super::passwords::{self, Password};
 use super::plan::{Restore, Volume};
 use super::state::{Phase, State};
 use super::{initial_data, kubernetes, observe, volume};
@@ -58,6 +58,9 @@ fn write_config(zone: Option<&str>) -> Result<Config, Message> {
     let mut settings = Settings::parse(&text).map_err(|why| why.context(&template))?;
     if let Some(zone) = zone {
         settings.set("zone", zone);
+    }
+    if settings.text("archive_key_file").is_none() {
+        settings.set("archive_key_file", passwords::archive_key_file());
     }
 
     store_missing_passwords()?;

@@ -1,5 +1,7 @@
 //! The passwords in the secret, and those that this member uses.
 
+use std::path::Path;
+
 use aws_lc_rs::digest::{SHA256, digest};
 use strum::VariantArray;
 
@@ -7,6 +9,7 @@ use super::environment;
 use super::files::{self, CONFIG_DIR, PRIVATE, SECRETS};
 use crate::init::observe::CONTAINER_ROOT_PASSWORD;
 use crate::init::settings;
+use crate::os::files::encrypted::Key;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::password::{self, PasswordError};
 
@@ -79,6 +82,19 @@ fn application_file() -> String {
     format!("{SECRETS}/app-password")
 }
 
+fn archive_key_secret() -> String {
+    format!("{SECRETS}/archive-key")
+}
+
+/// Returns the default of `archive_key_file`. Without a key in the secret, only the member's volume can keep one.
+pub(super) fn archive_key_file() -> String {
+    if Path::new(&archive_key_secret()).exists() {
+        archive_key_secret()
+    } else {
+        "/var/lib/mysql-ha-agent/archive.key".to_owned()
+    }
+}
+
 /// Returns the password of `MYSQL_USER`.
 pub(super) fn application() -> Result<String, Message> {
     match environment::variable("MYSQL_PASSWORD") {
@@ -125,5 +141,7 @@ pub(crate) fn generate(replace: &[Password]) -> Result<(), Message> {
             files::write(&path, &format!("{password}\n"), PRIVATE)?;
         }
     }
-    Ok(())
+
+    let archive_key = Key::read_or_create(Path::new(&archive_key_secret()));
+    archive_key.map(drop).map_err(|error| error.to_string().into())
 }

@@ -12,6 +12,7 @@ data:
   {{- range $kind, $password := $given }}
   {{ $kind }}-password: {{ b64enc $password | default (dig "data" (print $kind "-password") (randAlphaNum 32 | b64enc) $old) }}
   {{- end }}
+  archive-key: {{ dig "data" "archive-key" (randAlphaNum 44 | b64enc) $old }}
 {{- else if or $auth.password $auth.rootPassword $auth.replicationPassword }}
 {{- fail "existingSecret replaces the passwords in auth: remove them" }}
 {{- else if $old }}
