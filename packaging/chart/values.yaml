@@ -128,6 +128,12 @@ zookeeper:
   hosts: []
   # A Secret with the ca.crt of an existing ensemble that uses TLS.
   caSecret: ""
+  # `auto` is `used` for a new release, and leaves a running one as it is. `none` asks for clear text, also to an existing
+  # ensemble. To change the chart's servers from one to the other, go through `accepted`.
+  tls: auto
+  # A Secret with ca.crt, tls.crt and tls.key for the chart's servers, valid for
+  # *.NAME-zookeeper.NAMESPACE.svc.CLUSTER_DOMAIN. The key must be in PKCS #8. Generated if empty.
+  existingSecret: ""
   image: {repository: zookeeper, tag: "3.9"}
   storage: {size: 1Gi, storageClass: ""}
   resources:
@@ -173,8 +179,8 @@ rbac:
   # With agent.zoneFromNode, a ClusterRole lets the service account get nodes.
   create: true
 
-# Only the release's own pods can reach its ZooKeeper, which has no TLS. Policies add up: to restrict access with your
-# own, set the two `allow` keys to false.
+# Only the release's own pods can reach its ZooKeeper. Policies add up: to restrict access with your own, set
+# the two `allow` keys to false.
 networkPolicy:
   enabled: true
   # If false, only pods with the label NAME-client: "true" can reach the servers and routers.

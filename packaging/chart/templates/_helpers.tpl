@@ -38,6 +38,57 @@ annotations: {{ mergeOverwrite dict $.Values.commonAnnotations (index . 3 | defa
 {{ .Values.tls.existingSecret | default (print .Release.Name "-tls") }}
 {{- end }}
 
+{{- define "zookeeperSecret" -}}
+{{ .Values.zookeeper.existingSecret | default (print .Release.Name "-zookeeper-tls") }}
+{{- end }}
+
+{{/* Is empty if `lookup` cannot see the cluster, as with `helm template`. */}}
+{{- define "seesCluster" -}}
+{{ if lookup "v1" "Secret" .Release.Namespace "" }}true{{ end }}
+{{- end }}
+
+{{/* The "zookeeperTls" of the running release. Is empty for a new one. */}}
+{{- define "runningZookeeperTls" -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- dig "metadata" "annotations" "mysql-ha/zookeeper-tls" "none" . }}
+{{- end }}
+{{- end }}
+
+{{/* zookeeper.tls without `auto`: none, accepted or used. */}}
+{{- define "zookeeperTls" -}}
+{{- if .Values.zookeeper.hosts }}
+{{- or .Values.zookeeper.caSecret (dig "zookeeper" "tls" "ca_file" "" .Values.agent.config) | empty | ternary "none" "used" }}
+{{- else if eq (.Values.zookeeper.tls | default "auto") "auto" }}
+{{- include "runningZookeeperTls" . | default "used" }}
+{{- else }}
+{{- .Values.zookeeper.tls }}
+{{- end }}
+{{- end }}
+
+{{/* The Secret with the CA of ZooKeeper, if its clients use TLS. */}}
+{{- define "zookeeperCaSecret" -}}
+{{- if or .Values.zookeeper.hosts .Values.zookeeper.caSecret }}
+{{- .Values.zookeeper.caSecret }}
+{{- else if eq (include "zookeeperTls" .) "used" }}
+{{- include "zookeeperSecret" . }}
+{{- end }}
+{{- end }}
+
+{{/* Converts an RSA key that Helm has generated (PKCS #1) into the only format that ZooKeeper reads (PKCS #8). */}}
+{{- define "pkcs8" -}}
+{{- $key := regexReplaceAll `-----.*-----|\s` . "" | b64dec }}
+{{- /* A template can make a byte only by decoding it, here from a URL's percent-encoding. */}}
+{{- $lengths := list }}
+{{- range add (len $key) 22 | list (len $key) }}
+{{- $lengths = append $lengths (printf "%%%02x%%%02x" (div . 256) (mod . 256)) }}
+{{- end }}
+{{- $rsa := "%02%01%00%30%0d%06%09%2a%86%48%86%f7%0d%01%01%01%05%00" }}
+{{- $header := (print "/%30%82" (last $lengths) $rsa "%04%82" (first $lengths) | urlParse).path | trimPrefix "/" -}}
+-----BEGIN PRIVATE KEY-----
+{{ regexFindAll ".{1,64}" (print $header $key | b64enc) -1 | join "\n" }}
+-----END PRIVATE KEY-----
+{{ end }}
+
 {{/* A pod template, up to its containers. Usage: include "pod" (list $ COMPONENT ANTI_AFFINITY ANNOTATIONS) */}}
 {{- define "pod" -}}
 {{- $ := first . }}
@@ -155,8 +206,10 @@ zookeeper:
     - {{ $.Release.Name }}-zookeeper-{{ . }}.{{ $.Release.Name }}-zookeeper.{{ include "domain" $ }}:2181
     {{- end }}
     {{- end }}
-  {{- if .Values.zookeeper.caSecret }}
+  {{- if include "zookeeperCaSecret" . }}
   tls: {ca_file: /run/secrets/mysql-ha/zookeeper-ca.crt}
+  {{- else if and (eq (toString .Values.zookeeper.tls) "none") (eq (include "zookeeperTls" .) "none") }}
+  clear_text: true
   {{- end }}
 {{- if .Values.tls.enabled }}
 mysql:
@@ -169,7 +222,7 @@ mysql:
 {{- if .Values.tls.enabled }}
 - secret: {name: {{ include "tlsSecret" . }}, items: [{key: ca.crt, path: ca.crt}]}
 {{- end }}
-{{- with .Values.zookeeper.caSecret }}
+{{- with include "zookeeperCaSecret" . }}
 - secret: {name: {{ . }}, items: [{key: ca.crt, path: zookeeper-ca.crt}]}
 {{- end }}
 {{- end }}

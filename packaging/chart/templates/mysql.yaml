@@ -62,7 +62,8 @@ spec:
 ---
 apiVersion: apps/v1
 kind: StatefulSet
-metadata: {{- include "metadata" (list $ "mysql" .Release.Name) | nindent 2 }}
+{{- $remembered := dict "annotations" (dict "mysql-ha/zookeeper-tls" (include "zookeeperTls" .)) }}
+metadata: {{- include "metadata" (list $ "mysql" .Release.Name $remembered) | nindent 2 }}
 spec:
   serviceName: {{ .Release.Name }}
   replicas: {{ .Values.members }}

@@ -51,3 +51,22 @@ data:
   tls.key: {{ b64enc $server.Key }}
   {{- end }}
 {{- end }}
+{{- if and (not .Values.zookeeper.hosts) (ne (include "zookeeperTls" .) "none") (not .Values.zookeeper.existingSecret) }}
+{{- $old := lookup "v1" "Secret" .Release.Namespace (include "zookeeperSecret" .) }}
+---
+apiVersion: v1
+kind: Secret
+type: kubernetes.io/tls
+metadata: {{- include "metadata" (list $ "zookeeper" (include "zookeeperSecret" .) $kept) | nindent 2 }}
+data:
+  {{- if $old }}
+  {{- toYaml $old.data | nindent 2 }}
+  {{- else }}
+  {{- $name := print .Release.Name "-zookeeper" }}
+  {{- $ca := genCA (print $name " CA") 3650 }}
+  {{- $server := genSignedCert $name nil (list (print "*." $name "." (include "domain" .))) 3650 $ca }}
+  ca.crt: {{ b64enc $ca.Cert }}
+  tls.crt: {{ b64enc $server.Cert }}
+  tls.key: {{ include "pkcs8" $server.Key | b64enc }}
+  {{- end }}
+{{- end }}

@@ -28,3 +28,12 @@
 {{- if and $isTight (ne (toString $failover.durability) "async") (not (hasKey ($config.degrade | default dict) "allow_times")) }}
 {{- fail "too few replicas are left to acknowledge commits while one member is down: set agent.config.degrade.allow_times to 0 to make writes wait then, or to 10 to let them go on with their only copy on the primary" }}
 {{- end }}
+{{- $tls := include "zookeeperTls" . }}
+{{- $running := include "runningZookeeperTls" . }}
+{{- if .Values.zookeeper.hosts }}
+{{- if and (eq $tls "none") (ne (toString .Values.zookeeper.tls) "none") (ne $running "none") }}
+{{- fail "ZooKeeper's password would cross the network in clear text: set zookeeper.caSecret, or accept that with zookeeper.tls=none" }}
+{{- end }}
+{{- else if has (list $running $tls) (list (list "none" "used") (list "used" "none")) }}
+{{- fail "ZooKeeper's servers would lose their quorum: set zookeeper.tls=accepted first, and wait for their rollout" }}
+{{- end }}

@@ -1,6 +1,7 @@
 {{- if not .Values.zookeeper.hosts }}
 {{- $name := print .Release.Name "-zookeeper" }}
 {{- $selector := include "selector" (list $ "zookeeper") }}
+{{- $tls := include "zookeeperTls" . }}
 apiVersion: v1
 kind: ConfigMap
 metadata: {{- include "metadata" (list $ "zookeeper" $name) | nindent 2 }}
@@ -51,7 +52,32 @@ spec:
           command:
             - bash
             - -ec
+            {{- if eq $tls "none" }}
             - echo $((${HOSTNAME##*-} + 1)) > /data/myid; exec zkServer.sh start-foreground /settings/zoo.cfg
+            {{- else }}
+            # These settings are not in the ConfigMap, because they must change together with the pod's volumes.
+            # packaging/zoo-tls.cfg explains them. With port unification, the servers can change one at a time.
+            - |
+              echo $((${HOSTNAME##*-} + 1)) > /data/myid
+              (umask 077; cat /tls/tls.key <(echo) /tls/tls.crt > /tmp/server.pem)
+              cat /settings/zoo.cfg - > /tmp/zoo.cfg << END
+              serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory
+              client.portUnification=true
+              portUnification=true
+              sslQuorum={{ eq $tls "used" }}
+              {{- range list "ssl" "ssl.quorum" }}
+              {{ . }}.keyStore.location=/tmp/server.pem
+              {{ . }}.keyStore.type=PEM
+              {{ . }}.trustStore.location=/tls/ca.crt
+              {{ . }}.trustStore.type=PEM
+              {{- end }}
+              ssl.clientAuth=none
+              ssl.quorum.hostnameVerification=false
+              leader.closeSocketAsync=true
+              learner.closeSocketAsync=true
+              END
+              exec zkServer.sh start-foreground /tmp/zoo.cfg
+            {{- end }}
           env:
             - {name: ZK_SERVER_HEAP, value: "256"}
             # Java would keep a restarted server's old address for 30 s, and a missing one for 10 s.
@@ -67,11 +93,17 @@ spec:
             - {name: settings, mountPath: /settings}
             - {name: tmp, mountPath: /tmp}
             - {name: tmp, mountPath: /logs}
+            {{- if ne $tls "none" }}
+            - {name: tls, mountPath: /tls, readOnly: true}
+            {{- end }}
             {{- include "items" (list $ .Values.zookeeper.extraVolumeMounts) | nindent 12 }}
         {{- include "items" (list $ .Values.zookeeper.sidecars) | nindent 8 }}
       volumes:
         - {name: settings, configMap: {name: {{ $name }}}}
         - {name: tmp, emptyDir: {}}
+        {{- if ne $tls "none" }}
+        - {name: tls, secret: {secretName: {{ include "zookeeperSecret" . }}}}
+        {{- end }}
         {{- include "items" (list $ .Values.zookeeper.extraVolumes) | nindent 8 }}
   volumeClaimTemplates: {{- include "claimTemplate" (list $ .Values.zookeeper.storage) | nindent 4 }}
 {{- end }}
