@@ -37,3 +37,14 @@
 {{- else if has (list $running $tls) (list (list "none" "used") (list "used" "none")) }}
 {{- fail "ZooKeeper's servers would lose their quorum: set zookeeper.tls=accepted first, and wait for their rollout" }}
 {{- end }}
+{{- if not (include "seesCluster" .) }}
+{{- $missing := list }}
+{{- if not .Values.existingSecret }}{{ $missing = append $missing "existingSecret" }}{{ end }}
+{{- if and .Values.tls.enabled (not .Values.tls.existingSecret) }}{{ $missing = append $missing "tls.existingSecret" }}{{ end }}
+{{- if and (not .Values.zookeeper.hosts) (ne $tls "none") (not .Values.zookeeper.existingSecret) }}
+{{- $missing = append $missing "zookeeper.existingSecret (or zookeeper.tls=none, if ZooKeeper already runs without TLS)" }}
+{{- end }}
+{{- if $missing }}
+{{- fail (printf "Helm cannot see the cluster, so each run would generate other passwords and certificates: add --dry-run=server, or set %s; see \"Argo CD\" in docs/guides/kubernetes.md" (join ", " $missing)) }}
+{{- end }}
+{{- end }}
