@@ -5,6 +5,7 @@ import os
 import shutil
 import tempfile
 
+from capture import assert_nothing_leaks
 from harness import (
     INITIAL_SQL, MYSQL_VERSION, TOP, WORK, Members, Workload, add_event, assert_initial_data, assert_passwords_change,
     assert_restored, assert_restores_and_rejoins, assert_status_says, await_initialisation, documented, interrupt_initialisation,
@@ -146,7 +147,11 @@ def all_passwords_change(cluster):
     assert_passwords_change(cluster, lambda: shell(documented("passwords passwords", "compose")))
 
 
+def nothing_crosses_the_network_in_clear_text(cluster):
+    assert_nothing_leaks(cluster, {2181, 3306}, lambda: all_passwords_change(cluster))
+
+
 WITHOUT_FAILED_WRITES = [all_passwords_change]
 REPLACE_THE_CLUSTER = [a_restore_takes_the_cluster_back, a_dump_starts_a_new_project, a_data_directory_starts_a_new_project]
 CASES = [all_passwords_change, a_killed_mysqld_fails_over, a_stopped_primary_switches_over, an_empty_first_volume_is_cloned, everything_stops_and_starts]
-CASES += [a_restored_replica_rejoins, *REPLACE_THE_CLUSTER]
+CASES += [nothing_crosses_the_network_in_clear_text, a_restored_replica_rejoins, *REPLACE_THE_CLUSTER]

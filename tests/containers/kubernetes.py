@@ -12,6 +12,7 @@ import urllib.request
 from pathlib import Path
 
 import node
+from capture import assert_nothing_leaks
 from harness import (
     INITIAL_SQL, MYSQL_VERSION, TOP, WORK, Members, Workload, add_event, assert_initial_data, assert_passwords_change,
     assert_restored, assert_restores_and_rejoins, assert_status_says, await_initialisation, connect, documented,
@@ -179,7 +180,7 @@ def an_upgrade_of_the_chart_only_switches_over(_):
     def pod_ids():
         return {pod["metadata"]["uid"] for pod in release.pods().values()}
 
-    with Release("upgraded") as release:
+    with Release("upgraded", VALUES["zookeeper"]) as release:
         deploy(WORK / "previous", "--set=agent.image.tag=previous")
 
         with Workload(release) as workload:
@@ -189,6 +190,12 @@ def an_upgrade_of_the_chart_only_switches_over(_):
             deploy(TOP, "--values", node.write("settings.json", {"mysql": {"config": SETTINGS}}))
             release.await_stage("running")
             assert not old_pods & pod_ids()
+
+            assert "zookeeper-tls" in release.agent("check")
+            steps = documented("accepted used", "kubernetes").replace("orders", "upgraded")
+            shell(steps.replace("--values", "--reuse-values --values"))
+            release.settle()
+            assert "zookeeper-tls" not in release.agent("check")
 
             # `restore` is still set, and only the state file protects the volume.
             kubectl("delete", "pod", "upgraded-2")
@@ -302,12 +309,13 @@ def an_empty_pod_0_does_not_lead_after_zookeeper_is_lost(cluster):
 
 
 class Release(Cluster):
-    """Another release, which uses the ZooKeeper of the first. It is uninstalled at the end of a `with` block."""
+    """Another release, by default with the ZooKeeper of the first. A `with` block uninstalls it."""
 
-    def __init__(self, name):
+    def __init__(self, name, zookeeper=None):
         self.name, self.members = name, [f"{name}-{number}" for number in range(3)]
-        hosts = [f"orders-zookeeper-{number}.orders-zookeeper:2181" for number in range(3)]
-        self.values = node.write(f"{name}.yaml", {**VALUES, "zookeeper": {"hosts": hosts}, "router": {"replicas": 1, **POD}})
+        hosts = [f"orders-zookeeper-{number}.orders-zookeeper.default.svc.cluster.local:2181" for number in range(3)]
+        zookeeper = zookeeper or {"hosts": hosts, "caSecret": "orders-zookeeper-tls"}
+        self.values = node.write(f"{name}.yaml", {**VALUES, "zookeeper": zookeeper, "router": {"replicas": 1, **POD}})
 
     def __enter__(self):
         return self
@@ -522,11 +530,33 @@ def the_ca_changes_and_its_certificate_is_renewed(cluster):
     assert ([cluster.restarts(member) for member in cluster.members], cluster.causes()) == before
 
 
-WITHOUT_FAILED_WRITES = [the_values_take_effect, all_passwords_change, the_ca_changes_and_its_certificate_is_renewed]
+def nothing_crosses_the_network_in_clear_text(cluster):
+    def change_passwords():
+        assert_passwords_change(cluster, lambda: follow_guide("openssl rand", "kubernetes"))
+
+    assert_nothing_leaks(cluster, {2181, 2888, 3306}, change_passwords)
+
+
+def rendering_again_keeps_the_secrets(_):
+    def data(name):
+        return kubectl("get", f"secret/{name}", "-o=jsonpath={.data}")
+
+    chart, names = TOP / "packaging/chart", ["argo", "argo-tls", "argo-zookeeper-tls"]
+    node.write("argo.yaml", {})
+    shell(documented("--dry-run=server", "kubernetes").replace("orders", "argo"))
+    rendered = run("helm", "template", "argo", chart, "--dry-run=server")
+    assert all(value in rendered for name in names for value in json.loads(data(name)).values())
+
+    own = "--set=existingSecret=argo,tls.existingSecret=argo-tls,zookeeper.existingSecret=argo-zookeeper-tls"
+    assert "kind: Secret" not in run("helm", "template", "argo", chart, own)
+
+
+WITHOUT_FAILED_WRITES = [rendering_again_keeps_the_secrets, the_values_take_effect, all_passwords_change, the_ca_changes_and_its_certificate_is_renewed]
 CASES = [
     status_has_named_the_failed_initial_sql,
     *WITHOUT_FAILED_WRITES,
     passwords_change_twice_during_a_rollout,
+    nothing_crosses_the_network_in_clear_text,
     the_subcommands_work_through_exec,
     a_deleted_primary_switches_over_and_returns_with_a_new_address,
     a_killed_agent_changes_no_role,
