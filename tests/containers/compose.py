@@ -5,12 +5,12 @@ import os
 import shutil
 import tempfile
 
-from capture import assert_nothing_leaks
 from harness import (
     INITIAL_SQL, MYSQL_VERSION, TOP, WORK, Members, Workload, add_event, assert_initial_data, assert_passwords_change,
     assert_restored, assert_restores_and_rejoins, assert_status_says, await_initialisation, documented, interrupt_initialisation,
     restored_before_a_mistake, rows, run, spawn, totals, wait_for,
 )
+from leaks import assert_nothing_leaks
 
 # A copy of packaging/compose, with initial SQL.
 PROJECT = WORK / "compose"

@@ -12,12 +12,12 @@ import urllib.request
 from pathlib import Path
 
 import node
-from capture import assert_nothing_leaks
 from harness import (
     INITIAL_SQL, MYSQL_VERSION, TOP, WORK, Members, Workload, add_event, assert_initial_data, assert_passwords_change,
     assert_restored, assert_restores_and_rejoins, assert_status_says, await_initialisation, connect, documented,
     interrupt_initialisation, query, rows, run, wait_for,
 )
+from leaks import assert_nothing_leaks
 
 LIMITED = {"requests": {"cpu": "20m", "memory": "32Mi"}, "limits": {"memory": "2Gi"}}
 # As OpenShift would assign it. The images have no such user.

@@ -12,6 +12,9 @@ use support::doc_blocks::{Block, blocks};
 
 const RUN: &[Block] = &[
     live::INIT,
+    live::ENSEMBLE,
+    live::CONVERT,
+    live::ADOPT,
     live::BOOTSTRAP,
     live::MONITOR,
     live::VERIFY,
@@ -61,8 +64,6 @@ const RUN: &[Block] = &[
 const EXEMPT: &[Block] = &[
     // `.ci/run` runs both scripts.
     Block::sh(&["tests/demo"]),
-    // It installs a Java runtime from the network.
-    Block::sh(&["zoo.cfg"]),
 ];
 
 #[test]

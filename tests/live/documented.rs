@@ -6,6 +6,9 @@
 use support::doc_blocks::Block;
 
 pub(crate) const INIT: Block = Block::sh(&["# on the primary, db1"]);
+pub(crate) const ENSEMBLE: Block = Block::sh(&["zookeeperd"]);
+pub(crate) const CONVERT: Block = Block::sh(&["--convert"]);
+pub(crate) const ADOPT: Block = Block::sh(&["# On each replica:"]);
 pub(crate) const BOOTSTRAP: Block = Block::sh(&["--bootstrap", "--cluster orders "]);
 pub(crate) const MONITOR: Block = Block::sh(&["check --nagios"]);
 pub(crate) const VERIFY: Block = Block::sh(&["verify --member"]);

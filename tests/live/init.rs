@@ -31,7 +31,7 @@ async fn init(cluster: &Cluster, host: &Host, command: &str, more: &str) -> Comm
     let command = command
         .replace("db2,db3", &replicas)
         .replace("orders", &cluster.options.name)
-        .replace("zk1,zk2,zk3", &cluster.ensemble().join(","))
+        .replace("zk1,zk2,zk3", &cluster.in_clear_text())
         .replace("agent.secrets", &secrets.display().to_string());
     let line = format!(
         "{command} {more} --defaults-file {folder}/my.cnf --set name={name} --set state_dir={folder}/state \

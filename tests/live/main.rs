@@ -30,6 +30,7 @@ mod drains;
 mod durability;
 mod durability_settings;
 mod eligibility;
+mod encryption;
 mod ensemble;
 mod eviction;
 mod flow_control;

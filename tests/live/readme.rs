@@ -285,9 +285,7 @@ fn bare_servers_are_bootstrapped_and_hosts_change_as_documented() {
         let probe = ReadOnlyProbe::start(&cluster);
         // These hosts have an agent.yaml, which `init` uses instead of these options.
         let [first, join] = documented::BOOTSTRAP.init_commands();
-        let first = first
-            .replace("--cluster orders --zookeeper zk1,zk2,zk3", "")
-            .replace("--tls", "");
+        let first = first.replace("--cluster orders --zookeeper zk1,zk2,zk3", "");
         is_set_up(&cluster, db1, &first).await;
         let writer = Writer::start(&cluster, WriterOptions::default());
         for host in [db2, db3] {

@@ -258,10 +258,15 @@ async fn starts_a_cluster(copy: &Cluster, name: &str, zookeeper: &str) {
         panic!("expected three hosts")
     };
     let options = format!(
-        "--cluster {name} --zookeeper {zookeeper} --replicas db5={},db6={} --bootstrap --set zookeeper.root=/{name} {}",
+        "--cluster {name} --zookeeper {zookeeper} --set zookeeper.clear_text=true \
+         --replicas db5={},db6={} --bootstrap --set zookeeper.root=/{name} {}",
         db5.address,
         db6.address,
-        if name.ends_with("db1") { "--tls" } else { "" },
+        if name.ends_with("db1") {
+            ""
+        } else {
+            "--keep-certificates"
+        },
     );
     let plan = command(copy, db4, &init(db4, &format!("{options} --dry-run")))
         .await

@@ -87,7 +87,10 @@ impl Host {
     /// Runs a documented `init` command twice. The second run must change nothing.
     fn init(&self, command: &str, zookeeper: &zookeeper::Server) {
         let port = support::ports::free();
-        let command = command.replace("zk1,zk2,zk3", &format!("127.0.0.1:{}", zookeeper.port));
+        let command = command.replace(
+            "zk1,zk2,zk3",
+            &format!("127.0.0.1:{} --set zookeeper.clear_text=true", zookeeper.port),
+        );
         let first = format!("{command} --set http.listen=127.0.0.1:{port}");
         if self.is_interrupted {
             self.interrupt(&first);
@@ -259,7 +262,7 @@ async fn what_ansible_roles_leave_is_adopted() {
     hosts[0].restart_with("binlog_do_db=app");
     let (done, refusal) = hosts[0]
         .machine
-        .try_shell("mysql-ha-agent init --cluster orders --zookeeper localhost");
+        .try_shell("mysql-ha-agent init --cluster orders --zookeeper localhost --set zookeeper.clear_text=true");
     assert!(
         !done && refusal.contains("nothing was changed: binlog_do_db=app"),
         "{refusal}"

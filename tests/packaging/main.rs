@@ -73,9 +73,10 @@ const UNITS: [&str; 10] = [
 ];
 
 /// Files that the package provides for other programs, relative to `/usr/share`.
-const FOR_OTHERS: [&str; 15] = [
+const FOR_OTHERS: [&str; 16] = [
     "mysql-ha-agent/haproxy.cfg",
     "mysql-ha-agent/zoo.cfg",
+    "mysql-ha-agent/zoo-tls.cfg",
     "mysql-ha-agent/prometheus-rules.yml",
     "mysql-ha-agent/prometheus-rules.test.yml",
     "mysql-ha-agent/grafana-dashboard.json",
@@ -421,7 +422,9 @@ fn routes(machine: &Machine, zookeeper: u16) {
 
     let file = documented::ROUTER_CONFIG
         .text()
-        .replace(HOSTS, &format!("127.0.0.1:{zookeeper}"));
+        .replace(HOSTS, &format!("127.0.0.1:{zookeeper}"))
+        // This ZooKeeper has no TLS.
+        .replace("tls:", "#tls:");
     std::fs::write(machine.path("/root/router.yaml"), file).unwrap();
     let line = documented::ROUTE.text();
     machine.shell(&format!(

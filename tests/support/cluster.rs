@@ -176,6 +176,11 @@ impl Cluster {
             .collect()
     }
 
+    /// Returns the value of `init --zookeeper` for the plain ports, followed by the option that accepts them.
+    pub fn in_clear_text(&self) -> String {
+        format!("{} --set zookeeper.clear_text=true", self.ensemble().join(","))
+    }
+
     /// Sets the nice value of this cluster's processes and of this test's threads. Raising the priority needs root,
     /// and has no effect otherwise.
     pub fn renice(&self, nice: i32) {

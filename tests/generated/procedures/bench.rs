@@ -314,7 +314,7 @@ impl Bench {
         }
         let new_cluster = format!(
             "--cluster live --zookeeper {} --replicas db2={},db3={} --set mysql.user=ha --set zookeeper.root=/run{}",
-            cluster.ensemble().join(","),
+            cluster.in_clear_text(),
             cluster.host("db2").address,
             cluster.host("db3").address,
             self.runs.get(),

@@ -69,7 +69,7 @@ fn init_sets_up_both_sites_with_tls_and_a_rotation_covers_them() {
             .map(|line| line.replace("mysql-ha-agent ", ""));
         let first = first
             .replace("orders", "east")
-            .replace("zk1,zk2,zk3", &east.ensemble().join(","));
+            .replace("zk1,zk2,zk3", &east.in_clear_text());
         // The test servers already have an account named `agent`.
         init(
             east,
@@ -397,10 +397,10 @@ fn the_documented_dump_moves_everything_from_8_0_to_8_4() {
             .map(|line| line.replace("mysql-ha-agent ", ""));
         let first = first
             .replace("orders", "west")
-            .replace("zk1,zk2,zk3", &west.ensemble().join(","));
+            .replace("zk1,zk2,zk3", &west.in_clear_text());
         let first = first
             .replace("db2,db3", &format!("db5={}", west.hosts[1].address))
-            .replace(" --tls", "");
+            .replace("--bootstrap", "--bootstrap --keep-certificates");
         init(west, &west.hosts[0], &first).await;
         let secrets = west.hosts[0].folder.join("agent.secrets").display().to_string();
         init(west, &west.hosts[1], &join.replace("agent.secrets", &secrets)).await;
