@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Tracks the primary through ZooKeeper. Needs kazoo (pip install kazoo).
 
-Usage: follow.py zk1:2181,zk2:2181,zk3:2181 /mysql-ha/orders"""
+Usage: follow.py zk1:2181,zk2:2181,zk3:2181 /mysql-ha/orders [zookeeper.ca.pem]"""
 import json
 import sys
 import threading
@@ -10,13 +10,13 @@ from kazoo.client import KazooClient
 
 
 class Cluster:
-    def __init__(self, hosts, path):
+    def __init__(self, hosts, path, ca=None):
         self.changed = threading.Condition()
         self.members = {}
         self.closing = False
         self.newest = (0, 0, 0)
         self.path = path + "/topology"
-        self.zookeeper = KazooClient(hosts, connection_retry={"max_tries": -1, "max_delay": 1})
+        self.zookeeper = KazooClient(hosts, use_ssl=bool(ca), ca=ca, connection_retry={"max_tries": -1, "max_delay": 1})
         self.zookeeper.start(timeout=60)
         # Called now, at each change, and after each reconnection. Without ZooKeeper the last topology stays in use.
         self.zookeeper.DataWatch(self.path, self.take)
@@ -50,7 +50,7 @@ class Cluster:
             return address
 
 
-if len(sys.argv) != 3:
+if len(sys.argv) not in (3, 4):
     sys.exit(__doc__)
 cluster, address = Cluster(*sys.argv[1:]), None
 while True:
