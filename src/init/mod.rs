@@ -126,7 +126,7 @@ pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -
         .draft
         .ensemble_ca
         .as_deref()
-        .filter(|_| !ensemble::ca_path(path).exists());
+        .filter(|_| !settings::ensemble_ca_path(path).exists());
     let missing_ca = observe::load_ca(missing_ca).map_err(usage)?;
     let mut session_config = local.config.clone();
     if let Some(file) = &missing_ca {

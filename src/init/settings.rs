@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use serde_yaml::{Mapping, Value};
 
 use super::authority::{self, Identity};
-use super::ensemble;
 use super::options::Options;
 use crate::config::{self, Config, ConfigError, HostPort, keys};
 use mysql_ha_core::model::message::Message;
@@ -107,12 +106,12 @@ impl Settings {
 
     /// Makes the agent use TLS with the ensemble's CA. `path` is the configuration file.
     fn use_ensemble_ca(&mut self, path: &Path) {
-        self.set(ZOOKEEPER_CA_FILE, ensemble::ca_path(path).display().to_string());
+        self.set(ZOOKEEPER_CA_FILE, ensemble_ca_path(path).display().to_string());
     }
 
     /// Returns the content of the ensemble's CA file beside the configuration at `path`, if these settings use that.
     fn ensemble_ca(&self, path: &Path) -> Option<String> {
-        let file = ensemble::ca_path(path);
+        let file = ensemble_ca_path(path);
         if Path::new(self.text(ZOOKEEPER_CA_FILE)?) != file {
             return None;
         }
@@ -399,6 +398,11 @@ impl Draft {
     }
 }
 
+/// Returns the file with the ensemble's CA beside the configuration at `config`.
+pub(crate) fn ensemble_ca_path(config: &Path) -> PathBuf {
+    config.with_file_name("zookeeper.ca.pem")
+}
+
 /// Makes a new cluster use TLS to ZooKeeper, unless its owner asks for clear text. The first login sends the password.
 fn choose_zookeeper_transport(settings: &mut Settings, path: &Path) -> Result<(), Message> {
     let asks_for_clear_text = settings.0.get("zookeeper.clear_text") == Some(&true.into());
@@ -406,7 +410,7 @@ fn choose_zookeeper_transport(settings: &mut Settings, path: &Path) -> Result<()
         return Ok(());
     }
 
-    let ca_file = ensemble::ca_path(path);
+    let ca_file = ensemble_ca_path(path);
     if ca_file.exists() {
         settings.use_ensemble_ca(path);
         return Ok(());
@@ -617,13 +621,13 @@ mod tests {
                 .contains("--set zookeeper.clear_text=true")
         );
 
-        std::fs::write(ensemble::ca_path(&first), "the CA").unwrap();
+        std::fs::write(ensemble_ca_path(&first), "the CA").unwrap();
         let secrets = Settings::parse(&start().unwrap().secrets.unwrap()).unwrap();
         let joined = Draft::new(&init_args("--join f"), &second, None, Some(secrets), None).unwrap();
         assert_eq!(joined.ensemble_ca.as_deref(), Some("the CA"));
         assert_eq!(
             config(joined).zookeeper.tls().unwrap().ca_file,
-            ensemble::ca_path(&second)
+            ensemble_ca_path(&second)
         );
     }
 

@@ -9,6 +9,7 @@
 //! | [`fingerprint`] | shows which secrets a process has loaded |
 //! | [`reload`] | rereads the configuration on SIGHUP |
 //! | [`saved_rows`] | saves the rows that only this server has, before it is erased |
+//! | [`archive_key`] | decides whether such a copy is encrypted |
 //!
 //! The guard depends on this module, so it must not use ZooKeeper.
 

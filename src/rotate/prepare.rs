@@ -7,6 +7,7 @@ use super::options::Options;
 use super::pending::{self, AGENT, CA, Pending, REPLICATION, SECOND, ZOOKEEPER};
 use super::progress::{NO_ID, Progress};
 use crate::config::Config;
+use crate::init::settings::ensemble_ca_path;
 use crate::init::{authority, ensemble, layout, observe};
 use crate::mysql::admin::provision::{self, Server};
 use crate::mysql::admin::rotation::{self, Accounts};
@@ -98,7 +99,7 @@ async fn renew_zookeeper(host: &Host<'_>) -> &'static str {
         .config
         .zookeeper
         .tls()
-        .is_some_and(|tls| tls.ca_file == ensemble::ca_path(&host.path));
+        .is_some_and(|tls| tls.ca_file == ensemble_ca_path(&host.path));
     if !uses_ensemble_ca {
         return "";
     }

@@ -145,6 +145,7 @@ const ONLY_IN: &[(&str, &[&str])] = &[
         &[
             "mysql",
             "local_server",
+            "agent",
             "init",
             "rotate",
             "container",

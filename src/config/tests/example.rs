@@ -198,7 +198,8 @@ fn example_marks_reloadable_keys() {
 /// The chart refuses unknown keys, so its schema must know a new one.
 #[test]
 fn the_chart_accepts_every_key_that_it_does_not_depend_on() {
-    const SET_BY_THE_CHART: &str = "cluster name state_dir archive_key_file run_dir rotation. zookeeper.hosts zookeeper.auth.user \
+    const SET_BY_THE_CHART: &str = "cluster name state_dir archive_key_file run_dir rotation. zookeeper.hosts \
+        zookeeper.clear_text zookeeper.auth.user \
         zookeeper.auth.password zookeeper.auth.second_password mysql.socket mysql.host mysql.port mysql.user \
         mysql.password mysql.advertise mysql.replication.user mysql.replication.password mysql.service_unit \
         heartbeat.schema http.listen route.writes route.reads route.changes route.http route.state_dir";

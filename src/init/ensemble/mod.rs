@@ -3,20 +3,22 @@
 //! The ensemble has a CA of its own, because it may serve several clusters, and must outlast their rotations. Each of
 //! its hosts keeps that CA in `ensemble.secrets`, and can therefore renew its own certificate.
 
+mod options;
 mod secrets;
 mod service;
 mod zoo_cfg;
 
-use std::fs;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
-use self::secrets::Secrets;
-pub(crate) use self::secrets::{ca_path, path as secrets_path};
-use self::zoo_cfg::ZooCfg;
+pub(crate) use self::options::Options;
+pub(crate) use self::secrets::path as secrets_path;
+use self::secrets::{Secrets, Server};
+use self::zoo_cfg::{ZooCfg, text_of};
 use super::plan::is_same_host;
+use super::settings::ensemble_ca_path;
 use super::{apply, authority, observe};
 use crate::config::HostPort;
 use crate::mysql::probe::certificate::verify;
@@ -26,17 +28,6 @@ use mysql_ha_core::model::message::Message;
 
 /// The configuration file of Debian's and Ubuntu's package.
 const DEFAULT_ZOO_CFG: &str = "/etc/zookeeper/conf/zoo.cfg";
-
-/// The options of `init --ensemble`, which `docs/reference/cli.md` describes.
-pub(crate) struct Options {
-    pub hosts: Vec<String>,
-    pub join: Option<PathBuf>,
-    pub share: Option<PathBuf>,
-    pub server: Option<String>,
-    pub zoo_cfg: Option<PathBuf>,
-    pub convert: bool,
-    pub dry_run: bool,
-}
 
 /// The result, which `--json` prints as it is.
 #[derive(Serialize)]
@@ -48,13 +39,6 @@ pub(crate) struct Outcome {
     pub unfinished: Option<Message>,
     /// What is left for the operator.
     pub next: Vec<String>,
-}
-
-/// The ZooKeeper server on this host.
-struct Server {
-    /// Its entry in the list of hosts.
-    address: HostPort,
-    zoo_cfg: PathBuf,
 }
 
 /// A file to write. Has no `Debug`, because it may contain a key.
@@ -89,11 +73,6 @@ impl File {
         };
         written.map_err(|error| format!("cannot write {}: {error}", self.path.display()).into())
     }
-}
-
-/// Returns a file's text, which is empty if it cannot be read.
-fn text_of(path: &Path) -> String {
-    fs::read_to_string(path).unwrap_or_default()
 }
 
 /// Sets up the ZooKeeper server. `config` is the agent's configuration file, which need not exist.
@@ -236,11 +215,11 @@ fn plan(config: &Path, secrets: &Secrets, server: &Server, current: &ZooCfg) -> 
     }];
 
     // The file may have the CA of a standby's ensemble too.
-    let mut trusted = text_of(&ca_path(config));
+    let mut trusted = text_of(&ensemble_ca_path(config));
     if !trusted.contains(ca.trim()) {
         trusted = format!("{}\n{ca}", trusted.trim()).trim_start().to_owned();
     }
-    files.push(File::public(ca_path(config), "the CA, for clients", trusted));
+    files.push(File::public(ensemble_ca_path(config), "the CA, for clients", trusted));
 
     let mut identity = text_of(&next.key_store());
     if verify(&identity, ca, &server.address.host).is_err() {
@@ -310,7 +289,7 @@ async fn next_steps(config: &Path, secrets: &Secrets, server: &Server) -> Vec<St
     next.push(format!(
         "The primary and the routers need {} at that path. It is not secret. For a new cluster, run on the primary:\n  \
          mysql-ha-agent init --cluster NAME --zookeeper {hosts} --replicas NAMES",
-        ca_path(config).display()
+        ensemble_ca_path(config).display()
     ));
     next
 }

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{Options, Server};
+use super::options::Options;
 use crate::config::HostPort;
 use crate::init::authority::Identity;
 use crate::init::observe;
@@ -20,9 +20,11 @@ pub(crate) fn path(config: &Path) -> PathBuf {
     config.with_file_name("ensemble.secrets")
 }
 
-/// Returns the file with the ensemble's CA beside the configuration at `config`.
-pub(crate) fn ca_path(config: &Path) -> PathBuf {
-    config.with_file_name("zookeeper.ca.pem")
+/// The ZooKeeper server on this host.
+pub(super) struct Server {
+    /// Its entry in the list of hosts.
+    pub address: HostPort,
+    pub zoo_cfg: PathBuf,
 }
 
 /// What all hosts of the ensemble share.

@@ -8,8 +8,7 @@ use mysql_ha_topology::tls::probe;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Server;
-use super::secrets::Secrets;
+use super::secrets::{Secrets, Server};
 use crate::config::HostPort;
 use crate::os::systemd::systemctl::Systemctl;
 use mysql_ha_core::model::message::Message;

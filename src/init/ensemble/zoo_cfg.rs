@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::text_of;
 use crate::config::HostPort;
 use mysql_ha_core::model::message::Message;
 
@@ -21,6 +20,11 @@ pub(super) struct ZooCfg {
     path: PathBuf,
     /// Empty if the file does not exist.
     text: String,
+}
+
+/// Returns a file's text, which is empty if it cannot be read.
+pub(super) fn text_of(path: &Path) -> String {
+    fs::read_to_string(path).unwrap_or_default()
 }
 
 /// Splits a line into its key and value. Returns `None` for a comment.

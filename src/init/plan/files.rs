@@ -4,8 +4,9 @@ use std::path::PathBuf;
 
 use super::input::Input;
 use super::steps::Plan;
+use crate::init::layout;
+use crate::init::settings::ensemble_ca_path;
 use crate::init::settings::secrets_path;
-use crate::init::{ensemble, layout};
 
 impl Plan {
     /// Writes the secrets file, `agent.yaml` and the certificates of the CAs, each only if it is new.
@@ -15,7 +16,7 @@ impl Plan {
             self.write("the secrets, for the other hosts", path, text.clone(), 0o600);
         }
         if let Some(ca) = &input.ensemble_ca {
-            self.write_if_missing(input, "ZooKeeper's CA", (ensemble::ca_path(input.path), ca.clone()));
+            self.write_if_missing(input, "ZooKeeper's CA", (ensemble_ca_path(input.path), ca.clone()));
         }
         if let Some(text) = &input.agent_yaml {
             self.write("the agent's configuration", input.path.to_owned(), text.clone(), 0o640);
