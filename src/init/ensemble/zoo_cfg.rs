@@ -170,7 +170,11 @@ impl ZooCfg {
         }
 
         let is_replaced = |key: &str| TLS_TEMPLATE.lines().filter_map(setting).any(|(name, _)| name == key);
-        Ok(without(&self.text, |key| key == "clientPort" || is_replaced(key)))
+        let mut text = without(&self.text, |key| key.starts_with("clientPort") || is_replaced(key));
+        if let Some(address) = self.value("clientPortAddress") {
+            text += &format!("secureClientPortAddress={address}\n");
+        }
+        Ok(text)
     }
 
     fn for_new_server(&self, hosts: &[HostPort]) -> String {
