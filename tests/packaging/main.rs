@@ -182,6 +182,8 @@ fn installed(machine: &Machine, manager: &Manager) {
             "{unit} would manage the server of agent.yaml: {programs}"
         );
     }
+    let directories = machine.shell("systemctl show --property StateDirectory --value mysql-ha-agent@orders");
+    assert_eq!(directories, "mysql-ha-agent/orders mysql-ha-keys");
     // Check the effective values, because systemd ignores unknown settings.
     let retained = "systemctl show --property RestartPreventExitStatus --property WatchdogUSec mysql-ha-agent";
     let retained = machine.shell(retained);
