@@ -547,7 +547,7 @@ def rendering_again_keeps_the_secrets(_):
     rendered = run("helm", "template", "argo", chart, "--dry-run=server")
     assert all(value in rendered for name in names for value in json.loads(data(name)).values())
 
-    own = "--set=existingSecret=argo,tls.existingSecret=argo-tls,zookeeper.existingSecret=argo-zookeeper-tls"
+    own = "--set=existingSecret=argo,tls.existingSecret=argo-tls,zookeeper.existingSecret=argo-zookeeper-tls,zookeeper.tls=used"
     assert "kind: Secret" not in run("helm", "template", "argo", chart, own)
 
 

@@ -34,6 +34,8 @@
 {{- if and (eq $tls "none") (ne (toString .Values.zookeeper.tls) "none") (ne $running "none") }}
 {{- fail "ZooKeeper's password would cross the network in clear text: set zookeeper.caSecret, or accept that with zookeeper.tls=none" }}
 {{- end }}
+{{- else if and .Values.zookeeper.caSecret (ne $tls "used") }}
+{{- fail "zookeeper.caSecret is for zookeeper.hosts: remove it" }}
 {{- else if has (list $running $tls) (list (list "none" "used") (list "used" "none")) }}
 {{- fail "ZooKeeper's servers would lose their quorum: set zookeeper.tls=accepted first, and wait for their rollout" }}
 {{- end }}
@@ -41,10 +43,14 @@
 {{- $missing := list }}
 {{- if not .Values.existingSecret }}{{ $missing = append $missing "existingSecret" }}{{ end }}
 {{- if and .Values.tls.enabled (not .Values.tls.existingSecret) }}{{ $missing = append $missing "tls.existingSecret" }}{{ end }}
-{{- if and (not .Values.zookeeper.hosts) (ne $tls "none") (not .Values.zookeeper.existingSecret) }}
-{{- $missing = append $missing "zookeeper.existingSecret (or zookeeper.tls=none, if ZooKeeper already runs without TLS)" }}
+{{- if not .Values.zookeeper.hosts }}
+{{- if eq (.Values.zookeeper.tls | default "auto") "auto" }}
+{{- $missing = append $missing "zookeeper.tls (none if ZooKeeper already runs without TLS, or else used)" }}
+{{- else if and (ne $tls "none") (not .Values.zookeeper.existingSecret) }}
+{{- $missing = append $missing "zookeeper.existingSecret" }}
+{{- end }}
 {{- end }}
 {{- if $missing }}
-{{- fail (printf "Helm cannot see the cluster, so each run would generate other passwords and certificates: add --dry-run=server, or set %s; see \"Argo CD\" in docs/guides/kubernetes.md" (join ", " $missing)) }}
+{{- fail (printf "Helm cannot see the cluster, so it cannot keep its passwords, certificates and use of TLS: add --dry-run=server, or set %s; see \"Argo CD\" in docs/guides/kubernetes.md" (join ", " $missing)) }}
 {{- end }}
 {{- end }}
