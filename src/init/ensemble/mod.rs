@@ -9,6 +9,7 @@ mod service;
 mod zoo_cfg;
 
 use std::net::{SocketAddr, UdpSocket};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
@@ -47,7 +48,7 @@ struct File {
     purpose: &'static str,
     text: String,
     mode: u32,
-    /// The directory whose owner it gets, if that is not its own.
+    /// The path whose owner it gets, if not its directory's.
     owner: Option<PathBuf>,
 }
 
@@ -236,19 +237,18 @@ fn plan(config: &Path, secrets: &Secrets, server: &Server, current: &ZooCfg) -> 
         files.push(File::public(path, "the libraries for TLS", text));
     }
 
+    // The file may have a password.
+    let mode = std::fs::metadata(&server.zoo_cfg).map_or(0o644, |file| file.mode() & 0o777);
+    let like_zoo_cfg = |path, purpose, text: &str| File {
+        mode,
+        owner: server.zoo_cfg.exists().then(|| server.zoo_cfg.clone()),
+        ..File::public(path, purpose, text.to_owned())
+    };
     if !current.has_our_tls() && !current.text().is_empty() {
         let copy = server.zoo_cfg.with_extension("cfg.previous");
-        files.push(File::public(
-            copy,
-            "the present configuration",
-            current.text().to_owned(),
-        ));
+        files.push(like_zoo_cfg(copy, "the present configuration", current.text()));
     }
-    files.push(File::public(
-        server.zoo_cfg.clone(),
-        "the configuration",
-        next.text().to_owned(),
-    ));
+    files.push(like_zoo_cfg(server.zoo_cfg.clone(), "the configuration", next.text()));
     Ok(files)
 }
 

@@ -46,6 +46,13 @@ impl Secrets {
                 return Err(Message::new("ensemble.secrets lists other servers")
                     .with_hint("leave out the list; to change the servers, see docs/reference/init.md#the-ensemble"));
             }
+            let shared = options.share.as_deref().map(Self::read_copy).transpose()?;
+            if shared.is_some_and(|shared| shared.authority.certificate != existing.authority.certificate) {
+                return Err(
+                    Message::new("this host's ensemble.secrets has another CA than the file of --share")
+                        .with_hint("delete it on all hosts of this ensemble, and repeat the command with --convert"),
+                );
+            }
             return Ok(existing);
         }
 

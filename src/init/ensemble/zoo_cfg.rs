@@ -91,12 +91,16 @@ impl ZooCfg {
         directory.join("version-2")
     }
 
-    /// Returns whether the server has ever had a client. Each session is written to a transaction log.
+    /// Returns whether the server has ever had a client. Each session is written to a transaction log, or has come in a
+    /// snapshot. A first start writes only `snapshot.0`.
     pub(super) fn has_data(&self) -> bool {
-        let entries = fs::read_dir(self.log_dir()).into_iter().flatten();
-        entries
-            .flatten()
-            .any(|entry| entry.file_name().as_encoded_bytes().starts_with(b"log."))
+        let directories = [self.log_dir(), self.data_dir().join("version-2")];
+        let mut entries = directories.iter().flat_map(fs::read_dir).flatten().flatten();
+        entries.any(|entry| {
+            let name = entry.file_name();
+            let name = name.to_string_lossy();
+            name.starts_with("log.") || (name.starts_with("snapshot.") && name != "snapshot.0")
+        })
     }
 
     /// Explains why a server with data is not changed.
@@ -135,9 +139,11 @@ impl ZooCfg {
 
     /// Returns the configuration with TLS for the server at `own`. A server with data keeps its other settings.
     pub(super) fn with_tls(&self, hosts: &[HostPort], own: &HostPort) -> Result<Self, Message> {
-        let text = if self.has_our_tls() {
+        let text = if self.has_our_tls() && (self.has_data() || self.has_servers(hosts)) {
+            self.check_agrees_with(hosts, own)?;
             self.text.clone()
         } else if self.has_data() {
+            self.check_agrees_with(hosts, own)?;
             self.converted()? + &self.tls_settings(own)
         } else {
             self.for_new_server(hosts) + &self.tls_settings(own)
@@ -155,6 +161,38 @@ impl ZooCfg {
             .with_hint("create it for ZooKeeper's user, or set another dataDir in zoo.cfg"));
         }
         Ok(next)
+    }
+
+    fn servers(&self) -> impl Iterator<Item = &str> {
+        self.settings()
+            .filter(|(key, _)| key.starts_with("server."))
+            .map(|(_, value)| value)
+    }
+
+    fn has_servers(&self, hosts: &[HostPort]) -> bool {
+        self.servers().count() == hosts.len() && hosts.iter().all(|host| self.id_of(host).is_ok())
+    }
+
+    /// Fails if the list has another size than the ensemble, or another port for this server. The quorum may use other
+    /// names than the clients.
+    fn check_agrees_with(&self, hosts: &[HostPort], own: &HostPort) -> Result<(), Message> {
+        let path = self.path.display();
+        let count = self.servers().count().max(1);
+        if count != hosts.len() {
+            return Err(Message::new(format!(
+                "{path} has {count} server(s), but the list has {}",
+                hosts.len()
+            ))
+            .with_hint("list all of them, with --ensemble or as 'servers' in ensemble.secrets"));
+        }
+
+        match self.value("clientPort") {
+            Some(port) if port != own.port.to_string() && !self.has_our_tls() => Err(Message::new(format!(
+                "{path} has the port {port}, but the list has {own}"
+            ))
+            .with_hint(format!("list the servers as HOST:{port}"))),
+            _ => Ok(()),
+        }
     }
 
     fn converted(&self) -> Result<String, Message> {
@@ -270,6 +308,7 @@ mod tests {
         assert_eq!(next.settings().filter(|(key, _)| key.starts_with("server.")).count(), 3);
         assert_eq!(next.data_dir(), directory.path());
         assert_eq!(next.with_tls(&hosts, &hosts[1]).unwrap().text, next.text);
+        assert_eq!(next.with_tls(&hosts[..2], &hosts[1]).unwrap().servers().count(), 2);
     }
 
     #[test]
@@ -277,13 +316,21 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let hosts = hosts();
         let current = existing(directory.path(), "server.7=zk1:2888:3888\nsslQuorum=false\n", true);
-        let next = current.with_tls(&hosts, &hosts[0]).unwrap();
+        assert!(
+            current.with_tls(&hosts, &hosts[0]).is_err(),
+            "the list has more servers"
+        );
+        assert!(
+            current.with_tls(&hosts[1..2], &hosts[1]).is_err(),
+            "the list has another port"
+        );
+        let next = current.with_tls(&hosts[..1], &hosts[0]).unwrap();
 
         let values = ["tickTime", "clientPort", "server.7", "server.1"].map(|key| next.value(key));
         assert_eq!(values, [Some("2000"), None, Some("zk1:2888:3888"), None]);
         assert!(next.has_our_tls() && !next.text.contains("sslQuorum=false"));
 
         let dynamic = existing(directory.path(), "server.1=zk1:2888:3888;2181\n", true);
-        assert!(dynamic.with_tls(&hosts, &hosts[0]).is_err());
+        assert!(dynamic.with_tls(&hosts[..1], &hosts[0]).is_err());
     }
 }
