@@ -51,7 +51,8 @@ pub(crate) async fn rotate(
 
 /// Runs `rotate --ensemble`. `path` is the agent's configuration file, which need not exist.
 pub(crate) async fn renew_ensemble(path: &Path, dry_run: bool) -> Result<String, SubcommandError> {
-    match ensemble::renew(path, dry_run).await? {
+    let may_end_quorum = true;
+    match ensemble::renew(path, may_end_quorum, dry_run).await? {
         Some(result) => Ok(format!("{result}.\n")),
         None => {
             let problem = format!("{} does not exist", ensemble::secrets_path(path).display());

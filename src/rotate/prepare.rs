@@ -12,7 +12,7 @@ use crate::init::{authority, ensemble, layout, observe};
 use crate::mysql::admin::provision::{self, Server};
 use crate::mysql::admin::rotation::{self, Accounts};
 use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, literal};
-use crate::os::runtime::exit::{SubcommandError, refused, usage};
+use crate::os::runtime::exit::{Exit, SubcommandError, refused, usage};
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{Freshness, Stage};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
@@ -104,10 +104,17 @@ async fn renew_zookeeper(host: &Host<'_>) -> &'static str {
         return "";
     }
 
-    let dry_run = false;
-    match ensemble::renew(&host.path, dry_run).await {
+    let (may_end_quorum, dry_run) = (false, false);
+    match ensemble::renew(&host.path, may_end_quorum, dry_run).await {
         Ok(Some(result)) => host.done(&result),
         Ok(None) => {}
+        Err(error) if error.exit == Exit::No => {
+            host.done(&format!(
+                "warning: ZooKeeper may be down on this host: {}",
+                error.message
+            ));
+            return "FIRST make sure that ZooKeeper runs on this host, with its new certificate.\n";
+        }
         Err(error) => {
             host.done(&format!(
                 "warning: ZooKeeper keeps its certificate: {}",

@@ -137,15 +137,25 @@ pub(crate) async fn init(
 }
 
 /// Gives the ZooKeeper server on this host a new certificate, and restarts it. Returns what was done, or `None` if
-/// `init --ensemble` has not set up a server here.
-pub(crate) async fn renew(config: &Path, dry_run: bool) -> Result<Option<String>, SubcommandError> {
+/// `init --ensemble` has not set up a server here. `may_end_quorum` allows it in an ensemble of one or two servers.
+///
+/// # Errors
+/// Exit code 1 if the server may be down. With any other code, nothing was changed.
+pub(crate) async fn renew(
+    config: &Path,
+    may_end_quorum: bool,
+    dry_run: bool,
+) -> Result<Option<String>, SubcommandError> {
     let Some((secrets, server)) = secrets::read_stored(config).map_err(usage)? else {
         return Ok(None);
     };
     let zoo_cfg = ZooCfg::read(&server.zoo_cfg).map_err(usage)?;
-    service::check_quorum_without(&secrets, &server.address)
-        .await
-        .map_err(refused)?;
+    let is_small = secrets.hosts.len() < 3;
+    if !(is_small && may_end_quorum) {
+        service::check_quorum_without(&secrets, &server.address)
+            .await
+            .map_err(refused)?;
+    }
 
     let host = &server.address.host;
     if dry_run {

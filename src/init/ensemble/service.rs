@@ -45,11 +45,11 @@ async fn others_serving(secrets: &Secrets, own: &HostPort) -> usize {
     answers.into_iter().filter(|is_serving| *is_serving).count()
 }
 
-/// Fails if the quorum depends on the server at `own`, unless the ensemble is so small that it always does.
+/// Fails if the quorum depends on the server at `own`.
 pub(super) async fn check_quorum_without(secrets: &Secrets, own: &HostPort) -> Result<(), Message> {
     let count = secrets.hosts.len();
     let others = others_serving(secrets, own).await;
-    if count < 3 || others * 2 > count || !is_serving(secrets, own).await {
+    if others * 2 > count || !is_serving(secrets, own).await {
         return Ok(());
     }
 
@@ -57,7 +57,7 @@ pub(super) async fn check_quorum_without(secrets: &Secrets, own: &HostPort) -> R
         "restarting ZooKeeper on {} would end its quorum, because only {others} other server(s) are serving",
         own.host
     ))
-    .with_hint("start the missing servers, and renew one host at a time"))
+    .with_hint("start any missing server, and run 'mysql-ha-agent rotate --ensemble' on one host at a time"))
 }
 
 /// Restarts the server. Waits until it is part of the quorum, or only until it listens if there is no quorum yet.
