@@ -93,6 +93,9 @@ pub(super) async fn inspect(args: &Options, path: &Path, draft: &mut Draft) -> R
         if draft.wants_authority && can_replace_certificate(&local.server) {
             draft.add_authority(path).map_err(usage)?;
         }
+        if draft.authority.is_some() && args.join.is_some() && !args.tls && !args.clone {
+            check_clients_keep_working(&local.server).map_err(refused)?;
+        }
         fill_host_settings(&mut draft.settings, &local, path);
         local.config = draft.settings.config().map_err(usage)?;
     }
@@ -117,6 +120,20 @@ fn can_replace_certificate(server: &Server) -> bool {
 
     let sends_chain = Version::parse(server.variable("version")) >= Some(SENDS_CHAIN);
     authority::is_auto_generated(&current) && sends_chain && authority::generated_authority(datadir).is_some()
+}
+
+/// Fails if a joining server's generated certificate would be replaced by one that its clients reject. The plan refuses
+/// to replace other certificates in any case.
+fn check_clients_keep_working(server: &Server) -> Result<(), Message> {
+    let current = Path::new(server.variable("datadir")).join(&server.certificate);
+    if can_replace_certificate(server) || server.verifies_clients || !authority::is_auto_generated(&current) {
+        return Ok(());
+    }
+
+    Err(Message::new(
+        "clients that verify this server with its ca.pem would reject a certificate from the cluster's CA",
+    )
+    .with_hint("make any such client trust the primary's agent.ca.pem too, and then add --tls"))
 }
 
 /// Validates the options before the server is contacted, with placeholders for the two keys that are decided later.

@@ -347,6 +347,9 @@ impl Draft {
 
         let authority = match inherited {
             Some(inherited) => inherited.authority(),
+            None if args.tls && inherited.is_some() => {
+                return Err(Message::new("this cluster has no CA of its own").with_hint("leave out --tls"));
+            }
             None if args.tls => Some(create_authority(cluster)?),
             None => None,
         };

@@ -76,7 +76,7 @@ pub struct InitArgs {
     pub restore: bool,
 
     /// Join a cluster, with a copy of its current secrets file
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["cluster", "zookeeper", "tls", "bootstrap"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["cluster", "zookeeper", "bootstrap"])]
     #[arg(help_heading = "Other hosts")]
     pub join: Option<PathBuf>,
 
