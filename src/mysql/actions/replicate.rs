@@ -22,6 +22,8 @@ use crate::mysql::replication::{channel, semisync};
 
 /// How long to wait for a restarted IO thread to connect.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same for a first connection with TLS, whose handshake takes more round trips.
+const ENCRYPTED_RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a source other than the primary gets to answer. It is short because a switchover may need the executor.
 const REACH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -207,11 +209,11 @@ pub(super) async fn encrypt_channel(control: &mut Control) -> Result<ActionResul
 
     change_source::set_tls(control, &status, true).await?;
     control.restart_threads().await?;
-    await_reconnect(control).await?;
+    await_connection(control, ENCRYPTED_RECONNECT_TIMEOUT).await?;
 
-    // Only an error counts. A distant source may need longer for the handshake.
+    // Nothing would undo the change later, so only a connection counts.
     let status = control.replica_status().await?;
-    let Some(status) = status.filter(|status| status.number("Last_IO_Errno") > Some(0)) else {
+    let Some(status) = status.filter(|status| status.text_or_empty("Replica_IO_Running") != "Yes") else {
         return Ok(ActionResult::Done);
     };
 
@@ -219,7 +221,8 @@ pub(super) async fn encrypt_channel(control: &mut Control) -> Result<ActionResul
     control.restart_threads().await?;
     await_reconnect(control).await?;
 
-    let why = Message::new(status.text_or_empty("Last_IO_Error")).context("replication stays in clear text");
+    let error = status.text_or_empty("Last_IO_Error");
+    let why = Message::new(format!("replication has not connected with TLS, and stays in clear text. {error}").trim());
     Err(ControlError::NotInForce(
         why.with_hint("compare tls_version and the ciphers of both servers"),
     ))
@@ -228,7 +231,11 @@ pub(super) async fn encrypt_channel(control: &mut Control) -> Result<ActionResul
 /// Waits briefly for the IO thread to reconnect. Otherwise the next probe would show a disconnected replica, and a
 /// switchover to it would be refused.
 async fn await_reconnect(control: &mut Control) -> Result<(), ControlError> {
-    let deadline = Instant::now() + RECONNECT_TIMEOUT;
+    await_connection(control, RECONNECT_TIMEOUT).await
+}
+
+async fn await_connection(control: &mut Control, limit: Duration) -> Result<(), ControlError> {
+    let deadline = Instant::now() + limit;
     while Instant::now() < deadline {
         let channel = control.channel().await?;
         let is_connecting = channel.is_some_and(|channel| channel.io == IoThread::Connecting);
