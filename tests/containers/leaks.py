@@ -8,7 +8,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from harness import TOP, wait_for
+from harness import TOP, connect, query, wait_for
 
 
 @contextlib.contextmanager
@@ -41,6 +41,9 @@ def assert_nothing_leaks(cluster, ports, change_passwords):
     with capture(ports) as payloads:
         wanted = [canary, *passwords()]
         write_canary()
+        # This proves that the capture sees clear text.
+        with connect(cluster.writes, "app", "app-secret", ssl_disabled=True) as plain:
+            query(plain, "DO 'in clear text'")
 
         wait_for("a failover may start", lambda: cluster.status()["failover"]["ready"])
         old = cluster.primary()
@@ -62,5 +65,4 @@ def assert_nothing_leaks(cluster, ports, change_passwords):
     for port in ports:
         assert len(payloads[port]) > 1000, f"the capture has missed port {port}"
         assert [text for text in wanted if text.encode() in payloads[port]] == [], port
-    # The tests' own clients use no TLS, which proves that the capture sees clear text.
-    assert b"SELECT @@super_read_only" in payloads[3306]
+    assert b"in clear text" in payloads[3306]

@@ -12,21 +12,32 @@ use tokio::net::{TcpListener, TcpStream};
 use super::control::{settings, status};
 
 const COM_QUERY: u8 = 3;
+const CLIENT_SSL: u16 = 0x0800;
+
+async fn read_packet(stream: &mut (impl AsyncReadExt + Unpin)) -> io::Result<Vec<u8>> {
+    let mut packet = vec![0; 4];
+    stream.read_exact(&mut packet).await?;
+    let length = u32::from_le_bytes([packet[0], packet[1], packet[2], 0]);
+    packet.resize(4 + length as usize, 0);
+    stream.read_exact(&mut packet[4..]).await?;
+    Ok(packet)
+}
 
 /// Relays one connection. Garbles the statement at which `countdown` reaches 0.
 async fn relay(client: TcpStream, server: String, countdown: Arc<AtomicI64>) -> io::Result<()> {
     client.set_nodelay(true)?;
     let (mut from_client, mut to_client) = client.into_split();
     let (mut from_server, mut to_server) = TcpStream::connect(server).await?.into_split();
+
+    // Offer no TLS, which would hide the statements. The flags follow the version, an id and 9 further bytes.
+    let mut greeting = read_packet(&mut from_server).await?;
+    let flags = 5 + greeting[5..].iter().position(|byte| *byte == 0).unwrap() + 14;
+    greeting[flags + 1] &= !(CLIENT_SSL >> 8) as u8;
+    to_client.write_all(&greeting).await?;
     tokio::spawn(async move { io::copy(&mut from_server, &mut to_client).await });
 
     loop {
-        let mut packet = vec![0; 4];
-        from_client.read_exact(&mut packet).await?;
-        let length = u32::from_le_bytes([packet[0], packet[1], packet[2], 0]);
-        packet.resize(4 + length as usize, 0);
-        from_client.read_exact(&mut packet[4..]).await?;
-
+        let mut packet = read_packet(&mut from_client).await?;
         let is_statement = packet[3] == 0 && packet[4] == COM_QUERY;
         if is_statement && countdown.fetch_sub(1, Ordering::Relaxed) == 0 {
             // The first bytes may count the query attributes.

@@ -92,7 +92,10 @@ async fn tls_logins_and_their_errors() {
         "a Unix socket must not use TLS"
     );
 
-    assert_connect_fails(over_tcp(&server, "agent"), &["requires TLS", "mysql.tls.ca_file"]).await;
+    assert!(
+        !cipher(&over_tcp(&server, "agent")).await.unwrap().is_empty(),
+        "TLS needs no CA"
+    );
     let elsewhere = tempfile::tempdir().unwrap();
     let deceived = files(elsewhere.path(), &unknown, None);
     assert_connect_fails(
@@ -180,9 +183,10 @@ async fn a_replica_checks_the_certificate_of_its_source() {
         .root_runs(&["ALTER USER repl REQUIRE SSL", "CREATE TABLE app.x (id INT PRIMARY KEY)"])
         .await;
 
-    // Without a CA file the agent cannot even query the primary.
-    let refused = follow(&replica, &primary, None).await.unwrap_err().to_string();
-    assert!(refused.contains("set mysql.tls.ca_file"), "{refused}");
+    // Without a CA file, the channel is encrypted but verifies nothing.
+    assert_eq!(follow(&replica, &primary, None).await.unwrap(), ActionResult::Done);
+    assert_eq!(status(&replica, "Source_SSL_Allowed").await, "Yes");
+    assert_eq!(status(&replica, "Source_SSL_Verify_Server_Cert").await, "No");
 
     let files = files(folder.path(), &known, None);
     assert_eq!(
