@@ -347,12 +347,12 @@ impl Draft {
 
         let authority = match inherited {
             Some(inherited) => inherited.authority(),
-            None if args.tls && inherited.is_some() => {
-                return Err(Message::new("this cluster has no CA of its own").with_hint("leave out --tls"));
-            }
             None if args.tls => Some(create_authority(cluster)?),
             None => None,
         };
+        if args.tls && authority.is_none() {
+            return Err(Message::new("this cluster has no CA of its own").with_hint("leave out --tls"));
+        }
         if authority.is_some() {
             settings.use_authority(path);
         }
