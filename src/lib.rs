@@ -21,6 +21,7 @@ pub mod guard;
 #[doc(hidden)]
 pub mod http;
 mod init;
+mod input;
 mod local_server;
 #[doc(hidden)]
 pub mod mysql;

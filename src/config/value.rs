@@ -173,8 +173,7 @@ fn parse_duration(value: &Value) -> Result<Duration, Message> {
             return invalid(unexpected(value, "a duration"), hint);
         }
     };
-    let length = duration::parse(&written)?;
-    Ok(length)
+    crate::input::duration::parse(&written)
 }
 
 /// For `#[serde(with)]`: a listener, or `off` for `None`.

@@ -1,6 +1,6 @@
 //! Parses query strings.
 
-use mysql_ha_core::model::duration;
+use crate::input::duration;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::report::health_checks::ReplicaFilter;
 
@@ -17,7 +17,7 @@ pub(super) fn replica_filter(query: &str) -> Result<ReplicaFilter, Message> {
     let mut filter = ReplicaFilter::default();
     for (key, value) in form_urlencoded::parse(query.as_bytes()) {
         let is_repeated = if key == "lag" {
-            let lag = duration::parse(&value).map_err(|error| error.message().context("lag"))?;
+            let lag = duration::parse(&value).map_err(|error| error.context("lag"))?;
             let previous = filter.lag.replace(lag);
             previous.is_some()
         } else if let Some(tag) = key.strip_prefix("tag_")
@@ -79,7 +79,7 @@ mod tests {
             ("lga=5s", "unknown parameter"),
             ("lag", "lag"),
             ("lag=5", "5s"),
-            ("lag=-5s", "whole number"),
+            ("lag=-5s", "not a duration"),
             ("lag=5s&lag=6s", "twice"),
             ("tag_=x", "unknown parameter"),
             ("tag_a=1&tag_a=2", "twice"),

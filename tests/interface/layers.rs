@@ -11,10 +11,11 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("model", &[]),
     // A TLS problem is reported as a `Message`.
     ("tls", &["model"]),
-    ("config", &[]),
+    ("input", &[]),
+    ("config", &["input"]),
     ("binlog", &[]),
     ("os", &[]),
-    ("http", &[]),
+    ("http", &["input"]),
     ("store", &["config", "os"]),
     ("zookeeper", &["model", "tls"]),
     // Fencing needs `os` for the clock and for SIGKILL.
@@ -71,7 +72,16 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ),
     (
         "init",
-        &["check", "config", "os", "local_server", "mysql", "operations", "store"],
+        &[
+            "check",
+            "config",
+            "input",
+            "os",
+            "local_server",
+            "mysql",
+            "operations",
+            "store",
+        ],
     ),
     (
         "rotate",
@@ -117,6 +127,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     (
         "cli",
         &[
+            "input",
             "agent",
             "check",
             "config",

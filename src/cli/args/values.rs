@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use crate::input::duration;
 use crate::os::runtime::exit::{SubcommandError, usage};
-use mysql_ha_core::model::duration;
 
 /// Parses a duration with a unit, and rejects zero.
 pub(super) fn nonzero_duration(text: &str) -> Result<Duration, SubcommandError> {

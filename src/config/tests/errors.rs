@@ -114,7 +114,7 @@ fn wrong_types() {
         ),
         appended(
             "heartbeat:\n  interval: 1.5\n",
-            &[(15, "heartbeat.interval", "`1.5`", "whole number")],
+            &[(15, "heartbeat.interval", "`1.5`", "1.5s")],
         ),
         appended(
             "heartbeat:\n  interval: [1s]\n",

@@ -1,0 +1,3 @@
+//! Reads what people type, and limits what they can make us read.
+
+pub(crate) mod duration;
