@@ -33,6 +33,7 @@ pub use secret::{Secret, SecretOrigin};
 pub use sections::Config;
 pub use validate::Program;
 
+use crate::input::yaml;
 use document::Node;
 use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::DurabilityMode;
@@ -64,7 +65,7 @@ pub fn load(path: &Path) -> Result<Config, ConfigErrors> {
 /// See [`load`].
 pub fn load_as(path: &Path, program: Program) -> Result<Config, ConfigErrors> {
     let file = path.display().to_string();
-    let text = std::fs::read_to_string(path).map_err(|error| {
+    let text = yaml::read(path).map_err(|error| {
         let hint = "run 'mysql-ha-agent init' or copy agent.yaml.example; if the file exists, check its \
             permissions and --config";
         ConfigErrors::of_file(&file, None, &format!("cannot be read: {error}"), hint)
@@ -85,6 +86,9 @@ pub fn parse(text: &str, file_name: &str, env: &dyn Fn(&str) -> Option<String>) 
 
 /// Parses `text`, and validates it for `program`.
 fn read(text: &str, file_name: &str, env: Environment<'_>, program: Program) -> Result<Config, ConfigErrors> {
+    let too_large = |limit: String| ConfigErrors::of_file(file_name, None, &limit, "check that this is the right file");
+    yaml::check(text).map_err(too_large)?;
+
     let text = text.trim_start_matches(BYTE_ORDER_MARK);
     let root: Node<'_> = serde_yaml::from_str(text).map_err(|error| syntax_error(file_name, &error))?;
 

@@ -12,6 +12,7 @@ use serde_yaml::{Mapping, Value};
 use super::authority::{self, Identity};
 use super::options::Options;
 use crate::config::{self, Config, ConfigError, HostPort, keys};
+use crate::input::yaml;
 use mysql_ha_core::model::message::Message;
 
 const EXAMPLE: &str = include_str!("../../agent.yaml.example");
@@ -57,7 +58,8 @@ pub(crate) struct Settings(BTreeMap<String, Value>);
 impl Settings {
     /// Parses YAML text. A key without a value counts as absent.
     pub(crate) fn parse(text: &str) -> Result<Self, Message> {
-        let tree = serde_yaml::from_str(text).map_err(|error| {
+        yaml::check(text).map_err(|limit| format!("the YAML {limit}"))?;
+        let tree = serde_yaml::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| {
             // The parser's message could quote a password.
             let line = error.location().map_or(1, |location| location.line());
             format!("invalid YAML in line {line}")
