@@ -7,6 +7,7 @@ use serde_yaml::Value;
 
 use super::value::{invalid, kind, text};
 use mysql_ha_core::model::message::Message;
+use mysql_ha_core::model::password;
 
 /// The ways in which the file can give a secret. Each has its own key.
 #[derive(Clone, Copy)]
@@ -45,7 +46,7 @@ pub enum SecretOrigin {
     /// `password`: the configuration file itself.
     #[default]
     Inline,
-    /// `password_file`: the content of that file, without its last line break.
+    /// `password_file`: the password in that file.
     File(String),
     /// `password_env`: that environment variable.
     Environment(String),
@@ -117,15 +118,13 @@ fn read_inline(value: &Value) -> Result<Secret, Message> {
     Ok(Secret::new(secret.clone(), SecretOrigin::Inline))
 }
 
-/// Reads a secret from a file, without its last line break.
 fn read_file(path: &str) -> Result<Secret, Message> {
     let content = std::fs::read_to_string(path).map_err(|error| {
         Message::new(format!("`{path}` cannot be read: {error}"))
             .with_hint("create the file, readable only by the agent's user")
     })?;
 
-    let secret = content.strip_suffix('\n').unwrap_or(&content);
-    let secret = secret.strip_suffix('\r').unwrap_or(secret);
+    let secret = password::in_file(&content);
     if secret.is_empty() {
         return invalid(format!("`{path}` is empty"), "put the password in the file");
     }

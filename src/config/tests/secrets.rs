@@ -12,7 +12,7 @@ fn secret_can_be_inline_or_from_a_file_or_variable() {
         ("from-file\n", "from-file"),
         ("from-file", "from-file"),
         (" a b \r\n", " a b "),
-        ("x\n\n", "x\n"),
+        ("\u{feff}x\n\n", "x"),
     ] {
         std::fs::write(&file, content).unwrap();
         let config = read(&minimal_with("password: hunter2", &format!("password_file: {path}"))).unwrap();

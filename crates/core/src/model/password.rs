@@ -25,9 +25,9 @@ pub enum PasswordError {
     FourByteCharacter,
 }
 
-/// Returns the password in a container's password file, which is its text without trailing line breaks.
+/// Returns the password in a file, which is its text without a byte order mark and trailing line breaks.
 pub fn in_file(text: &str) -> &str {
-    text.trim_end_matches(['\r', '\n'])
+    text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n'])
 }
 
 /// Checks any password, such as ZooKeeper's.
@@ -83,6 +83,13 @@ pub fn check_replication(password: &str) -> Result<(), PasswordError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_editor_does_not_change_a_password() {
+        for saved in ["a b ", "a b \n", "a b \r\n\r\n", "\u{feff}a b \n\n"] {
+            assert_eq!(in_file(saved), "a b ");
+        }
+    }
 
     #[test]
     fn only_what_mysql_cannot_use_is_refused() {
