@@ -125,7 +125,7 @@ async fn run_subcommand(cli: &Cli, config: &Config, out: &Printer) -> Result<Exi
     let code = match &cli.subcommand {
         CliCommand::Run => serve(config, crate::agent::run::run(config.clone(), path)).await,
         CliCommand::Guard => serve(config, crate::guard::run::run(config.clone(), path)).await,
-        CliCommand::Route => serve(config, crate::route::run(config.clone())).await,
+        CliCommand::Route => serve(config, crate::route::run(config.clone(), path)).await,
 
         CliCommand::Check { nagios: true, .. } => {
             let report = monitor::check_within(monitor::TIME_LIMIT, config, path).await;

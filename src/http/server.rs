@@ -182,7 +182,7 @@ async fn bind(address: &str) -> TcpListener {
                     "cannot listen for HTTP, retrying every {} s; health checks and metrics are unavailable",
                     BIND_RETRY_INTERVAL.as_secs()
                 );
-                let hint = "free the port, or change http.listen and reload (router: change route.http and restart)";
+                let hint = "free the port, or change http.listen (router: route.http) and reload";
                 warn!(event = "http_failed", address, %error, "{}", Message::new(text).with_hint(hint));
             }
         }

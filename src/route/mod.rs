@@ -1,9 +1,11 @@
 //! The `route` process: runs [`mysql_ha_router`] with a configuration file and HTTP endpoints.
 //!
-//! - SIGHUP is ignored, because it may be meant for an agent on the same host.
+//! - SIGHUP reloads the configuration, or starts the new program after an upgrade. It closes no connection.
 //! - The last `topology` is cached, so the router can restart without ZooKeeper.
 
+mod instance;
 mod pages;
 mod run;
+mod upgrade;
 
 pub(crate) use run::run;

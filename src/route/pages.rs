@@ -25,7 +25,7 @@ pub(super) async fn serve(router: Router, endpoint: Endpoint) {
         env!("CARGO_PKG_VERSION"),
         router.status().cluster
     );
-    // The router does not reload its configuration, so the endpoint never changes.
+    // A reload starts another server, so the endpoint never changes.
     let (_endpoint_sender, listen) = watch::channel(Some(endpoint));
 
     let (event_sender, events) = watch::channel(String::new());

@@ -69,6 +69,7 @@ mod restarts;
 mod restores;
 mod rewinds;
 mod rotation;
+mod router_reloads;
 mod security;
 mod session_limits;
 mod sessions;

@@ -417,6 +417,18 @@ fn routes(machine: &Machine, zookeeper: u16) {
     wait_for("the router has cached the topology", || {
         machine.attempt("test -s /var/lib/mysql-ha-route/topology.json")
     });
+    // A new package passes the ports to a new process, whose crash systemd notices.
+    let main_process = || machine.shell("systemctl show --property MainPID --value mysql-ha-route");
+    let old = main_process();
+    assert!(!machine.shell(&DPKG.install(2)).contains("mysql-ha-route"));
+    let new = main_process();
+    assert_ne!(new, old);
+    assert_eq!(
+        machine.shell("systemctl show --property NRestarts --value mysql-ha-route"),
+        "0"
+    );
+    machine.shell(&format!("kill -KILL {new}"));
+    wait_for("systemd has restarted the router", || machine.attempt(&ask));
     // Must not be inside the plain unit's directory, which is deleted when that unit stops.
     let sockets = machine.shell("systemctl show --property RuntimeDirectory --value mysql-ha-route@orders");
     assert_eq!(sockets, "mysql-ha-route-orders");

@@ -9,7 +9,6 @@ use super::cluster::Cluster;
 use super::http::{Response, ask_at};
 use super::ports::free;
 use super::program::Program;
-use super::subcommands::binary;
 
 /// A running router, killed on drop. It accepts writes on a TCP port and reads on a Unix socket.
 pub struct Router {
@@ -21,6 +20,8 @@ pub struct Router {
     pub http: u16,
     /// Its `route.state_dir`.
     pub state: PathBuf,
+    /// Its configuration file.
+    pub config: PathBuf,
 }
 
 impl Cluster {
@@ -60,7 +61,8 @@ impl Cluster {
         let file = self.sandbox.folder().join(format!("{name}.yaml"));
         std::fs::write(&file, config.to_string()).expect("the router's configuration can be written");
 
-        let [binary, file] = [binary(), file].map(|path| path.display().to_string());
+        let config = file.clone();
+        let [binary, file] = [self.options.binary.clone(), file].map(|path| path.display().to_string());
         let args = [limits, &["--", &binary, "route", "--config", &file]].concat();
         let program = self.start_program(&name, Path::new("prlimit"), &args);
         Router {
@@ -69,6 +71,7 @@ impl Cluster {
             reads,
             http,
             state,
+            config,
         }
     }
 }

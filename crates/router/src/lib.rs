@@ -24,6 +24,7 @@ mod balance;
 mod busy_poll;
 mod connect;
 mod events;
+mod listeners;
 mod metrics;
 mod port;
 mod proxied;
@@ -34,8 +35,9 @@ mod socket;
 mod status;
 mod topology_cache;
 
+pub use listeners::{BindError, Listeners};
 pub use port::{Listen, Options};
-pub use router::{BindError, Router};
+pub use router::{Draining, Router};
 pub use session::{SessionOptions, Sessions};
 pub use status::Status;
 pub use topology_cache::{TopologyCache, WriteTopology};

@@ -1,18 +1,12 @@
 //! A listening port of the router.
 
-use std::io;
-use std::os::unix::fs::{FileTypeExt, PermissionsExt};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mysql_ha_client::{DataSource, GroupDataSource, NamedDataSource, ZkWatcher};
-use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 
-use super::connect::with_nodelay;
 use super::metrics::PortMetrics;
-use super::socket::Socket;
 
 /// The settings of a [`Router`](crate::Router). They have the names of the `route` keys.
 #[derive(Clone)]
@@ -35,6 +29,19 @@ pub struct Options {
     pub proxy_protocol: bool,
 }
 
+impl Options {
+    /// Returns the ports that are configured.
+    pub(super) fn ports(&self) -> impl Iterator<Item = (PortKind, &Listen)> {
+        let all = [
+            (PortKind::Writes, &self.writes),
+            (PortKind::Reads, &self.reads),
+            (PortKind::Changes, &self.changes),
+        ];
+        all.into_iter()
+            .filter_map(|(kind, listen)| Some((kind, listen.as_ref()?)))
+    }
+}
+
 /// Where a port listens.
 #[derive(Debug, Clone, PartialEq, Eq, strum::Display)]
 pub enum Listen {
@@ -44,49 +51,6 @@ pub enum Listen {
     /// The path of a Unix socket.
     #[strum(to_string = "{0}")]
     Socket(String),
-}
-
-pub(super) enum Listener {
-    Tcp(TcpListener),
-    Unix(UnixListener),
-}
-
-impl Listener {
-    pub(super) async fn bind(listen: &Listen) -> io::Result<Self> {
-        match listen {
-            Listen::Tcp(address) => TcpListener::bind(address.as_str()).await.map(Self::Tcp),
-            Listen::Socket(path) => {
-                remove_stale_socket(path.as_ref()).await?;
-                let listener = UnixListener::bind(path)?;
-                // Same mode as mysqld's socket. MySQL accounts control access.
-                std::fs::set_permissions(path, PermissionsExt::from_mode(0o777))?;
-                Ok(Self::Unix(listener))
-            }
-        }
-    }
-
-    /// Waits for the next client.
-    pub(super) async fn accept(&self) -> io::Result<Socket> {
-        match self {
-            Self::Tcp(listener) => {
-                let (stream, _peer) = listener.accept().await?;
-                Socket::new(with_nodelay(stream)?)
-            }
-            Self::Unix(listener) => {
-                let (stream, _peer) = listener.accept().await?;
-                Socket::new(stream.into_std()?)
-            }
-        }
-    }
-}
-
-/// Removes a stale socket file. Never removes a socket that has a listener, or any other kind of file.
-async fn remove_stale_socket(path: &Path) -> io::Result<()> {
-    let is_socket = std::fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
-    match UnixStream::connect(path).await {
-        Err(error) if is_socket && error.kind() == io::ErrorKind::ConnectionRefused => std::fs::remove_file(path),
-        _ => Ok(()),
-    }
 }
 
 /// Which clients a port serves.

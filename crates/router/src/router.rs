@@ -1,14 +1,12 @@
-//! Opens the ports, and routes their clients.
+//! Accepts the clients of the ports, and routes them.
 
-use std::io;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use mysql_ha_client::{
     ActiveDsSelector, BinlogDsSelector, GroupDataSource, NamedDataSource, ReadingDsSelector, WatchOptions, ZkWatcher,
 };
-use mysql_ha_topology::model::message::Message;
 use strum::VariantNames;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -17,8 +15,9 @@ use tracing::{info, warn};
 
 use super::balance::LeastConnections;
 use super::connect::{OnRejection, connect_until_handshake};
+use super::listeners::{BindError, Listener, Listeners};
 use super::metrics::PortMetrics;
-use super::port::{Listen, Listener, Options, Port, PortKind};
+use super::port::{Options, Port, PortKind};
 use super::session::{self, ERR, Reason, Route, Sessions, error_code, frame};
 use super::socket::Socket;
 use super::topology_cache::TopologyCache;
@@ -28,6 +27,8 @@ use super::{proxied, relay};
 const REFUSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay after a failed `accept`. The usual cause is a lack of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+const TOPOLOGY_POLL: Duration = Duration::from_millis(10);
 
 /// `route.wait` for binary log clients. Debezium stops for good when it is refused, so its own timeout decides.
 const STREAM_WAIT: Duration = Duration::from_hours(24);
@@ -43,96 +44,48 @@ enum RefusalReason {
     NoServer,
 }
 
-/// A port cannot listen.
-#[derive(Debug, thiserror::Error)]
-#[error("{}", self.message())]
-pub struct BindError {
-    port: &'static str,
-    listen: Listen,
-    error: io::Error,
-    hint: &'static str,
-}
-
-impl BindError {
-    fn new(kind: PortKind, listen: &Listen, error: io::Error) -> Self {
-        let hint = if error.kind() == io::ErrorKind::NotFound {
-            "create the socket's directory"
-        } else {
-            "free the address"
-        };
-        Self {
-            port: kind.name(),
-            listen: listen.clone(),
-            error,
-            hint,
-        }
-    }
-
-    /// Returns the problem and its hint.
-    pub fn message(&self) -> Message {
-        Message::new(format!("cannot listen on {}: {}", self.listen, self.error))
-            .with_hint(format!("{}, or change route.{}", self.hint, self.port))
-    }
-}
-
-impl From<BindError> for Message {
-    fn from(error: BindError) -> Self {
-        error.message()
-    }
-}
-
-/// A handle to the running ports. Cheap to clone.
+/// A handle to the ports. Cheap to clone.
 #[derive(Clone)]
 pub struct Router {
     pub(super) watcher: ZkWatcher,
     pub(super) ports: Vec<Arc<Port>>,
+    sessions: Option<Arc<Sessions>>,
+}
+
+/// The connections that are left of a router. They follow role changes as before.
+pub struct Draining(Vec<Weak<Port>>);
+
+impl Draining {
+    /// Returns how many are open. It is too high while the router or its tasks exist.
+    pub fn connections(&self) -> usize {
+        self.0.iter().map(Weak::strong_count).sum()
+    }
 }
 
 impl Router {
-    /// Watches `topology` and opens the ports. They accept connections until `tasks` is dropped. With
-    /// `sessions`, client sessions move to the new server in a switchover.
-    pub async fn start(
+    /// Begins to watch `topology`, with the content of `cache` until ZooKeeper answers. With `sessions`, client
+    /// sessions move to the new server in a switchover.
+    pub fn new(
         mut watching: WatchOptions,
-        cache: Option<TopologyCache>,
+        cache: Option<&TopologyCache>,
         options: &Options,
         sessions: Option<Arc<Sessions>>,
-        tasks: &mut JoinSet<()>,
-    ) -> Result<Self, BindError> {
+    ) -> Self {
         if options.max_lag.is_some() || options.changes.is_some() {
             watching = watching.with_lag();
         }
         if options.proxy_protocol {
             watching = watching.proxy_header(proxied::header(None));
         }
-        if let Some(cache) = &cache {
+        if let Some(cache) = cache {
             watching = cache.seed(watching);
         }
         let watcher = ZkWatcher::start(watching);
 
         let slots = Arc::new(Semaphore::new(options.max_connections));
         let mut ports = Vec::new();
-        for (kind, listen) in [
-            (PortKind::Writes, &options.writes),
-            (PortKind::Reads, &options.reads),
-            (PortKind::Changes, &options.changes),
-        ] {
-            let Some(listen) = listen else { continue };
-            let listener = Listener::bind(listen)
-                .await
-                .map_err(|error| BindError::new(kind, listen, error))?;
-            let name = kind.name();
-            info!(
-                event = "listening",
-                cluster = watcher.cluster(),
-                "listening for {name} on {listen}"
-            );
-
-            let sessions = match kind {
-                PortKind::Writes | PortKind::Reads => sessions.clone(),
-                // A binary log stream cannot move.
-                PortKind::Changes => None,
-            };
-            let metrics = initial_metrics(sessions.as_deref());
+        for (kind, listen) in options.ports() {
+            let metrics = initial_metrics(sessions_of(kind, sessions.as_ref()).as_deref());
             let group = match kind {
                 PortKind::Writes => primary(&watcher),
                 PortKind::Reads => replicas(&watcher, options.max_lag, &metrics),
@@ -148,14 +101,59 @@ impl Router {
                 options: options.clone(),
                 metrics,
             });
-            tasks.spawn(Arc::clone(&port).serve(listener, sessions));
             ports.push(port);
         }
 
-        if let Some(cache) = cache {
-            tasks.spawn(cache.keep_updated(watcher.clone(), primary(&watcher)));
+        Self {
+            watcher,
+            ports,
+            sessions,
         }
-        Ok(Self { watcher, ports })
+    }
+
+    /// Waits until the topology has come from ZooKeeper.
+    pub async fn has_topology(&self) {
+        while self.watcher.last_topology().is_none() || !self.watcher.age().is_zero() {
+            sleep(TOPOLOGY_POLL).await;
+        }
+    }
+
+    /// Accepts connections until the returned tasks are dropped, which closes none of them.
+    pub fn accept(&self, listeners: &Listeners) -> Result<JoinSet<()>, BindError> {
+        let mut tasks = JoinSet::new();
+        for port in &self.ports {
+            let Port { kind, listen, .. } = &**port;
+            let listener = listeners
+                .get(listen)
+                .map_err(|error| BindError::new(*kind, listen, error))?;
+            tasks.spawn(Arc::clone(port).serve(listener, sessions_of(*kind, self.sessions.as_ref())));
+
+            let name = kind.name();
+            info!(
+                event = "listening",
+                cluster = self.watcher.cluster(),
+                "listening for {name} on {listen}"
+            );
+        }
+        Ok(tasks)
+    }
+
+    /// Returns a task that keeps the topology in `cache`.
+    pub fn keep_updated(&self, cache: TopologyCache) -> impl Future<Output = ()> + use<> {
+        cache.keep_updated(self.watcher.clone(), primary(&self.watcher))
+    }
+
+    /// Gives up this handle, to count the connections that outlast it.
+    pub fn drain(self) -> Draining {
+        Draining(self.ports.iter().map(Arc::downgrade).collect())
+    }
+}
+
+fn sessions_of(kind: PortKind, sessions: Option<&Arc<Sessions>>) -> Option<Arc<Sessions>> {
+    match kind {
+        PortKind::Writes | PortKind::Reads => sessions.cloned(),
+        // A binary log stream cannot move.
+        PortKind::Changes => None,
     }
 }
 

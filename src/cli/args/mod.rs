@@ -225,6 +225,8 @@ pub enum CliCommand {
     Standby(StandbyCommand),
 
     /// Run the TCP router for application connections
+    ///
+    /// SIGHUP reloads the configuration, and after an upgrade starts the new version. It closes no connection.
     Route,
 
     /// Show or test the configuration

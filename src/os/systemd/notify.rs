@@ -43,7 +43,16 @@ impl Notifier {
 
 /// Tells systemd that the process is shutting down.
 pub(crate) fn stopping() {
-    enqueue(NotifyState::Stopping);
+    deliver(NotifyState::Stopping);
+}
+
+/// Tells systemd that the process `pid` is the service from now on.
+pub(crate) fn main_process(pid: u32) {
+    deliver(NotifyState::MainPid(pid));
+}
+
+fn deliver(state: NotifyState<'_>) {
+    enqueue(state);
     if let Some(systemd) = systemd() {
         systemd.settle(IO_TIMEOUT);
     }
