@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use tokio::signal::ctrl_c;
 use tokio::time::Instant;
 
 use super::promote;
@@ -12,6 +11,7 @@ use crate::local_server::mysqld;
 use crate::operations::Reporter;
 use crate::operations::session::{self, Tree, WRITE_ATTEMPTS};
 use crate::operations::side_effects;
+use crate::operations::wait::{GaveUp, Wait};
 use crate::os::clock;
 use crate::os::runtime::exit::{Exit, SubcommandError, refused};
 use crate::store::lock_holder;
@@ -35,8 +35,6 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long `off` waits for the evidence that a failover needs, such as a rehearsal.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a waiting command says what it is waiting for.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a shutdown waits to leave the sync set. That takes two reports and two heartbeats.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
 /// When a member returns to service if the announced shutdown has not happened.
@@ -176,7 +174,7 @@ impl PendingMaintenance<'_> {
                 return Ok(self.describe_success(forecast.as_ref()));
             };
 
-            if !wait.next_change(tree, &obstacle, reporter).await {
+            if wait.next_change(tree, &obstacle, reporter).await.is_err() {
                 return Err(self.withdraw(tree, obstacle).await);
             }
         }
@@ -319,13 +317,12 @@ async fn await_return_to_service(
             last_progress = Instant::now();
         }
 
-        let is_stuck = last_progress.elapsed() > REPAIR_TIMEOUT;
-        if is_stuck || !wait.next_change(tree, &why, reporter).await {
-            let message = why
-                .map_text(|why| format!("maintenance is off, but {why}"))
-                .with_hint("mysql-ha-agent status");
-            return Err(SubcommandError::new(Exit::No, message));
+        let failed =
+            |gave_up: GaveUp| gave_up.error(why.clone().map_text(|why| format!("maintenance is off, but {why}")));
+        if last_progress.elapsed() > REPAIR_TIMEOUT {
+            return Err(failed(GaveUp::TimedOut));
         }
+        wait.next_change(tree, &why, reporter).await.map_err(failed)?;
     }
     Ok(())
 }
@@ -340,7 +337,7 @@ async fn await_failover_readiness(tree: &mut Tree, node: &NodeConfig, reporter: 
 
         let summary = forecast.summary();
         let is_unproven = forecast.is_one_of(&[Readiness::Unproven]);
-        if !is_unproven || !wait.next_change(tree, &summary, reporter).await {
+        if !is_unproven || wait.next_change(tree, &summary, reporter).await.is_err() {
             return summary;
         }
     }
@@ -561,38 +558,4 @@ async fn store(
     }
 
     Err(failure)
-}
-
-/// A wait that reports its progress.
-struct Wait {
-    started: Instant,
-    reported: Instant,
-    limit: Duration,
-}
-
-impl Wait {
-    fn new(limit: Duration) -> Self {
-        Self {
-            started: Instant::now(),
-            reported: Instant::now(),
-            limit,
-        }
-    }
-
-    /// Waits for the next change. Returns false after the time limit, or on Ctrl-C.
-    async fn next_change(&mut self, tree: &mut Tree, why: &Message, reporter: &dyn Reporter) -> bool {
-        if self.started.elapsed() >= self.limit {
-            return false;
-        }
-
-        if self.reported.elapsed() >= PROGRESS_INTERVAL {
-            self.reported = Instant::now();
-            reporter.note(&format!("waiting: {why}"));
-        }
-
-        tokio::select! {
-            () = tree.changed() => true,
-            Ok(()) = ctrl_c() => false,
-        }
-    }
 }

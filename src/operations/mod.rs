@@ -21,6 +21,7 @@ pub(crate) mod side_effects;
 pub(crate) mod standby;
 #[cfg(test)]
 pub(crate) mod tests;
+pub(crate) mod wait;
 
 use mysql_ha_core::model::records::RejoinRecord;
 

@@ -3,8 +3,6 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use super::{has_writer, source};
 use crate::config::{Config, HostPort};
 use crate::local_server::target::own_target;
@@ -14,6 +12,7 @@ use crate::mysql::connection::LazyConnection;
 use crate::operations::Reporter;
 use crate::operations::rejoin::is_cloning;
 use crate::operations::session::{self, Tree, update_topology};
+use crate::operations::wait::Wait;
 use crate::os::clock;
 use crate::os::runtime::exit::{Exit, SubcommandError, refused, usage};
 use mysql_ha_core::eligibility::{candidates::allows_promotion, upstream_replicas};
@@ -431,9 +430,7 @@ fn check_accepts_standby(config: &Config, source: &Topology, link: &Link) -> Res
 
 /// Shows the members' progress until all of them replicate. Fails after [`STALL_TIMEOUT`] without a running clone.
 async fn await_replication(tree: &mut Tree, reporter: &dyn Reporter) -> Result<(), SubcommandError> {
-    let mut deadline = Instant::now() + STALL_TIMEOUT;
-    let mut last_shown = None;
-
+    let mut wait = Wait::new(STALL_TIMEOUT);
     loop {
         let snapshot = tree.now();
         let Some((name, agent)) = awaited_member(&snapshot) else {
@@ -442,17 +439,11 @@ async fn await_replication(tree: &mut Tree, reporter: &dyn Reporter) -> Result<(
 
         let progress = agent.detail.clone().context(name);
         if is_cloning(agent) {
-            deadline = Instant::now() + STALL_TIMEOUT;
-            if last_shown.as_ref() != Some(&progress) {
-                reporter.note(&progress.to_string());
-                last_shown = Some(progress);
-            }
-        } else if Instant::now() > deadline {
-            let message = progress.context("this cluster is a standby, but does not replicate yet");
-            return Err(SubcommandError::new(Exit::No, message));
+            wait.extend();
         }
-
-        tree.changed().await;
+        if let Err(gave_up) = wait.next_change(tree, &progress, reporter).await {
+            return Err(gave_up.error(progress.context("this cluster is a standby, but does not replicate yet")));
+        }
     }
 }
 
