@@ -292,7 +292,11 @@ pub(crate) async fn off(
 
     await_return_to_service(&mut tree, name, timeout, reporter).await?;
     let failover = await_failover_readiness(&mut tree, &node, reporter).await;
-    Ok(format!("{name} is in service\n{failover}\n"))
+    let state = match maintenance::why_no_reads(&tree.now(), name) {
+        Some(why) => why.context(format!("{name} replicates again, but gets no reads")),
+        None => Message::new(format!("{name} is in service")),
+    };
+    Ok(format!("{state}\n{failover}\n"))
 }
 
 /// Waits until the member is back in service, and has caught up to the lease's current watermark. Gives up early if

@@ -292,6 +292,21 @@ pub fn why_not_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) ->
     check_back(snapshot, name, target).err()
 }
 
+/// Returns why a member that is back gets no reads, or `None` if it gets them.
+pub fn why_no_reads(snapshot: &ClusterSnapshot, name: &str) -> Option<Message> {
+    let topology = current_topology(snapshot)?;
+    if topology.members.get(name)?.state != MemberState::Na {
+        return None;
+    }
+
+    if findings::agent(snapshot, name).is_ok_and(|agent| problems::has(agent, IneligibleKind::SourceDelay)) {
+        return Some("it has a SOURCE_DELAY".into());
+    }
+    let other_cause =
+        || Message::new("another replica's data is closer to the primary's").with_hint("mysql-ha-agent status");
+    Some(verification::finding(topology, name).unwrap_or_else(other_cause))
+}
+
 /// Checks that a member is the primary, or a replica that has caught up with `target` and has its place in the sync
 /// set.
 fn check_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) -> Result<(), Message> {
