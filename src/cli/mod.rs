@@ -180,7 +180,7 @@ async fn run_subcommand(cli: &Cli, config: &Config, out: &Printer) -> Result<Exi
         CliCommand::Standby(command) => out.done(&standby_command(config, command, out).await?),
         CliCommand::Bootstrap => out.done(&bootstrap::bootstrap(config).await?),
         CliCommand::Remove { names } => out.done(&remove::remove(config, names, out).await?),
-        CliCommand::Rejoin(args) => out.done(&rejoin::rejoin(config, &args.options(), out).await?),
+        CliCommand::Rejoin(args) => out.done(&rejoin::rejoin_and_apply(config, &args.options(), out).await?),
         CliCommand::Restore(args) => restore_command(config, args, out).await?,
         CliCommand::Decrypt { file, .. } => decrypt_command(file, &config.archive_key_file),
 

@@ -13,6 +13,7 @@ use crate::local_server::target::own_target;
 use crate::mysql::admin::clone_checks::{self, GateError};
 use crate::mysql::connection::error::MysqlError;
 use crate::operations::session::{self, Tree};
+use crate::operations::wait::{GaveUp, Wait};
 use crate::os::clock;
 use crate::os::runtime::exit::{Exit, SubcommandError, refused};
 use crate::store::{self, StoreError};
@@ -34,6 +35,8 @@ const ACK_TIMEOUT: Duration = Duration::from_secs(15);
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long the agent may stop reporting before the subcommand gives up.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the applier is watched, unless it catches up sooner.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn empty_after_clone() -> Message {
     Message::new("a failed clone left this server without data").with_hint(
@@ -56,6 +59,41 @@ pub(crate) struct Options {
     pub allow_data_loss: bool,
     pub data_complete: bool,
     pub from: Option<String>,
+}
+
+/// Runs the subcommand: like [`rejoin`], and then makes sure that the applier gets on.
+pub(crate) async fn rejoin_and_apply(
+    config: &Config,
+    args: &Options,
+    reporter: &dyn Reporter,
+) -> Result<String, SubcommandError> {
+    let result = rejoin(config, args, reporter).await?;
+
+    let name = &config.name;
+    let mut tree = session::open(config)
+        .await
+        .map_err(|error| GaveUp::OutOfTouch.error(error.message))?;
+    let watermark = tree.now().lease.record().map(|lease| lease.watermark.clone());
+    let received = session::reported_server(&tree.now(), name).map(ServerRecord::received);
+    let target = watermark.unwrap_or_default().union(&received.unwrap_or_default());
+
+    let mut wait = Wait::new(APPLY_TIMEOUT);
+    loop {
+        let snapshot = tree.now();
+        let server = session::reported_server(&snapshot, name);
+        let source = server.and_then(|server| server.source.as_ref());
+        let is_applying = source.is_some_and(|source| source.sql_running && !source.applier_failed);
+        if is_applying && server.is_some_and(|server| server.executed.contains(&target)) {
+            return Ok(result);
+        }
+
+        let detail = findings::agent(&snapshot, name).map_or_else(|absent| absent, |agent| agent.detail.clone());
+        match wait.next_change(&mut tree, &detail, reporter).await {
+            Ok(()) => {}
+            Err(GaveUp::TimedOut) if is_applying => return Ok(format!("{result}{name} has not caught up yet\n")),
+            Err(gave_up) => return Err(gave_up.error(detail.context(format!("{name} does not replicate")))),
+        }
+    }
 }
 
 /// Requests a rejoin and waits for it.

@@ -50,8 +50,8 @@ pub(super) fn describe(ctx: &Context<'_>, channel: &Channel, upstream: &Upstream
             "run 'mysql-ha-agent rejoin --clone' on {}, which keeps the rows that only it has in a file",
             ctx.me()
         );
-        let fix = "or fix the row and run START REPLICA; skipping the transaction loses its other rows";
-        return Some(Message::new(text).with_hint(clone).with_hint(fix));
+        let warning = "do not skip the transaction, which would lose its other rows";
+        return Some(Message::new(text).with_hint(clone).with_hint(warning));
     }
 
     if let Some(text) = describe_purged(ctx, channel) {
