@@ -25,7 +25,7 @@ use tracing_subscriber::filter::LevelFilter;
 use crate::check::monitor;
 use crate::config::{self, Config};
 use crate::operations::{
-    bootstrap, config_test, degrade, fence, leave, local_lease, maintenance, pause, preremove, prestop, promote,
+    bootstrap, config_test, degrade, fence, leave, local_lease, maintenance, pause, preremove, prestop, promote, ready,
     rejoin, remove, session, standby,
 };
 use crate::os::runtime::exit::{Exit, SubcommandError};
@@ -144,6 +144,16 @@ async fn run_subcommand(cli: &Cli, config: &Config, out: &Printer) -> Result<Exi
             let clusters = fleet::summaries(config).await?;
             let text = fleet::text(&clusters, Screen::of_stdout(false).colours);
             out.show(&clusters, &text, fleet::exit(&clusters))
+        }
+        CliCommand::Status { wait: Some(limit), .. } => {
+            let (status, is_ready) = ready::wait(config, *limit, out).await?;
+            let text = if cli.json {
+                to_json(&status)
+            } else {
+                status::text(&status, Screen::of_stdout(false).colours)
+            };
+            let _ = Screen::default().show(&text);
+            if is_ready { Exit::Done } else { Exit::No }.into()
         }
         CliCommand::Status { watch, .. } => status_command(config, cli.json, *watch).await?,
         CliCommand::History { last } => history_command(config, out, last.get()).await?,

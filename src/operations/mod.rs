@@ -14,6 +14,7 @@ pub(crate) mod pause;
 pub(crate) mod preremove;
 pub(crate) mod prestop;
 pub(crate) mod promote;
+pub(crate) mod ready;
 pub(crate) mod rejoin;
 pub(crate) mod remove;
 pub(crate) mod session;

@@ -52,6 +52,7 @@ mod maintenance;
 mod misconfiguration;
 mod networks;
 mod non_sync;
+mod on_call;
 mod operator;
 mod outages;
 mod partitions;

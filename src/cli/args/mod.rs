@@ -112,6 +112,13 @@ pub enum CliCommand {
         #[arg(long)]
         watch: bool,
 
+        /// First wait until there is no problem and a failover is possible [default: 5m]
+        ///
+        /// Exits with code 1 if that takes longer.
+        #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "5m")]
+        #[arg(value_parser = nonzero_duration, conflicts_with_all = ["watch", "all"])]
+        wait: Option<Duration>,
+
         /// List every cluster under zookeeper.root, worst first
         ///
         /// Exits with code 1 if any cluster has a problem, or else with 6 if any could not be read in full.
@@ -426,6 +433,8 @@ mod tests {
                 "promote",
             ),
             ("status --watch", "status"),
+            ("status --wait", "status"),
+            ("status --wait 1h30m", "status"),
             ("history", "history"),
             ("pause --for 1h --reason disk", "pause"),
             ("resume", "resume"),
