@@ -191,10 +191,6 @@ impl Host {
     }
 
     fn switches_over(&self) {
-        let is_ready = "mysql-ha-agent status && mysql-ha-agent status | grep 'failover ready'";
-        wait_for("the cluster is healthy and failover is ready", || {
-            self.machine.attempt(is_ready)
-        });
         self.machine
             .shell(&format!("set -e\n{}", documented::SWITCHOVER.text()));
     }

@@ -9,8 +9,7 @@ use crate::machine::wait_for;
 use crate::mysqld::{none_refused, until_refused};
 
 fn is_ready(host: &Host) {
-    let script = "mysql-ha-agent status && mysql-ha-agent status | grep 'failover ready'";
-    wait_for("failover is ready", || host.machine.attempt(script));
+    host.machine.shell("mysql-ha-agent status --wait 1m");
     run(host, "mysql-ha-agent verify");
 }
 

@@ -7,7 +7,8 @@ use crate::documented;
 use crate::machine::{servers, wait_for};
 use crate::mysqld::{none_refused, until_refused};
 
-const READY: &str = "mysql-ha-agent status | grep 'failover ready'";
+/// With one of three servers away, the last one would be promoted, and then wait for a replica.
+const READY: &str = "mysql-ha-agent status | grep 'failover NOT READY (would_block): db. would be promoted'";
 
 /// Starts db1 to db3 as a cluster whose primary is db1.
 pub(super) fn cluster(zookeeper: &zookeeper::Server) -> [Host; 3] {
