@@ -98,7 +98,7 @@ pub(crate) async fn init(
         return Err(refused(current.in_use()));
     }
 
-    let mut files = plan(config, &secrets, &server, &current).map_err(refused)?;
+    let mut files = plan(config, &secrets, &server, &current).await.map_err(refused)?;
     files.retain(|file| !file.is_current());
     let must_restart = !files.is_empty() || !service::is_serving(&secrets, &server.address).await;
 
@@ -215,10 +215,43 @@ async fn is_this_host(address: &HostPort) -> bool {
     resolved.is_ok_and(|mut resolved| resolved.any(can_bind))
 }
 
+/// Returns the address that this server gives itself in `zoo.cfg`. It asks the others to call it back there, so that
+/// must not resolve to loopback, as a host's own name does on Debian.
+async fn quorum_address(secrets: &Secrets, server: &Server) -> HostPort {
+    let own = &server.address;
+    let resolve = async |address: &HostPort| tokio::net::lookup_host(address.to_string()).await.ok()?.next();
+    let source_towards = |peer: SocketAddr| {
+        let socket = UdpSocket::bind(if peer.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
+        // This sends nothing.
+        socket.connect(peer)?;
+        socket.local_addr()
+    };
+
+    if resolve(own).await.is_some_and(|address| address.ip().is_loopback())
+        && let Some(peer) = secrets.hosts.iter().find(|host| *host != own)
+        && let Some(peer) = resolve(peer).await.filter(|peer| !peer.ip().is_loopback())
+        && let Ok(source) = source_towards(peer)
+    {
+        return HostPort {
+            host: source.ip().to_string(),
+            port: own.port,
+        };
+    }
+    own.clone()
+}
+
 /// Returns every file that the server needs, in the order in which to write them.
-fn plan(config: &Path, secrets: &Secrets, server: &Server, current: &ZooCfg) -> Result<Vec<File>, Message> {
+async fn plan(config: &Path, secrets: &Secrets, server: &Server, current: &ZooCfg) -> Result<Vec<File>, Message> {
     let ca = &secrets.authority.certificate;
-    let next = current.with_tls(&secrets.hosts, &server.address)?;
+    let own = quorum_address(secrets, server).await;
+    let in_quorum = |host: &HostPort| {
+        if *host == server.address {
+            own.clone()
+        } else {
+            host.clone()
+        }
+    };
+    let next = current.with_tls(&Vec::from_iter(secrets.hosts.iter().map(in_quorum)), &own)?;
 
     let mut files = vec![File {
         mode: 0o600,
@@ -240,7 +273,7 @@ fn plan(config: &Path, secrets: &Secrets, server: &Server, current: &ZooCfg) -> 
     files.push(File::public(next.trust_store(), "the CA, for ZooKeeper", ca.clone()));
 
     if !current.has_data() {
-        let id = next.id_of(&server.address)?;
+        let id = next.id_of(&own)?;
         files.push(File::public(next.myid(), "the server's id", format!("{id}\n")));
     }
     if let Some((path, text)) = next.environment_with_netty() {
