@@ -32,6 +32,9 @@ pub(crate) fn ensemble_text(outcome: &ensemble::Outcome, dry_run: bool) -> Strin
         Some(why) => format!("NOT FINISHED: {why}"),
         None => "ZooKeeper is running. It serves clients once most of its servers run.".to_owned(),
     };
+    if outcome.next.is_empty() {
+        return format!("\n{verdict}\n");
+    }
     format!("\n{verdict}\n\nNext:\n{}", list(&outcome.next))
 }
 

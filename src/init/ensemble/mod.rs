@@ -132,7 +132,9 @@ pub(crate) async fn init(
     if must_restart {
         outcome.unfinished = service::restart(&secrets, &server).await.err();
     }
-    outcome.next = next_steps(config, &secrets, &server).await;
+    if outcome.changed {
+        outcome.next = next_steps(config, &secrets, &server).await;
+    }
     Ok(outcome)
 }
 
@@ -276,8 +278,15 @@ async fn plan(config: &Path, secrets: &Secrets, server: &Server, current: &ZooCf
         let id = next.id_of(&own)?;
         files.push(File::public(next.myid(), "the server's id", format!("{id}\n")));
     }
-    if let Some((path, text)) = next.environment_with_netty() {
-        files.push(File::public(path, "the libraries for TLS", text));
+    if let Some((path, text)) = next.environment_with_libraries() {
+        files.push(File::public(path, "the libraries for TLS and the log", text));
+    }
+    if server.zoo_cfg == Path::new(DEFAULT_ZOO_CFG) && Path::new(service::INIT_SCRIPT).exists() {
+        files.push(File::public(
+            service::DROP_IN.into(),
+            "a restart after a crash",
+            service::SUPERVISION.to_owned(),
+        ));
     }
 
     // The file may have a password.

@@ -14,6 +14,19 @@ use crate::os::systemd::systemctl::Systemctl;
 use mysql_ha_core::model::message::Message;
 
 const UNIT: &str = "zookeeper";
+/// Debian's service. systemd does not watch the process that this script starts, unless it gets [`SUPERVISION`].
+pub(super) const INIT_SCRIPT: &str = "/etc/init.d/zookeeper";
+pub(super) const DROP_IN: &str = "/etc/systemd/system/zookeeper.service.d/mysql-ha.conf";
+pub(super) const SUPERVISION: &str = "\
+# Written by `mysql-ha-agent init --ensemble`.
+[Service]
+PIDFile=/run/zookeeper/zookeeper.pid
+RemainAfterExit=no
+Restart=on-failure
+RestartSec=2s
+# Java's exit code after SIGTERM.
+SuccessExitStatus=143
+";
 /// How long a server gets to answer. Java's first handshake is slow.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a server gets to start, and to join its quorum.
@@ -70,6 +83,7 @@ pub(super) async fn restart(secrets: &Secrets, server: &Server) -> Result<(), Me
 
     let own = &server.address;
     let has_quorum = others_serving(secrets, own).await > 0;
+    systemctl.run(&["daemon-reload"]).await?;
     systemctl.run(&["enable", UNIT]).await?;
     systemctl.run(&["restart", UNIT]).await?;
 
@@ -87,7 +101,7 @@ pub(super) async fn restart(secrets: &Secrets, server: &Server) -> Result<(), Me
     }
 
     Err(Message::new(format!("ZooKeeper does not serve at {own}"))
-        .with_hint("allow ports 2888 and 3888 between the ZooKeeper hosts, and read ZooKeeper's log"))
+        .with_hint("allow ports 2888 and 3888 between the ZooKeeper hosts, and read its log in /var/log/zookeeper"))
 }
 
 async fn is_listening(address: &HostPort) -> bool {

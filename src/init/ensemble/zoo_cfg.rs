@@ -12,8 +12,8 @@ const DEFAULT_DATA_DIR: &str = "/var/lib/zookeeper";
 const QUORUM_PORT: u16 = 2888;
 const ELECTION_PORT: u16 = 3888;
 
-/// What Debian's `zookeeper.jar` needs for TLS, but does not name.
-const NETTY_JARS: [&str; 2] = ["/usr/share/java/netty-codec.jar", "/usr/share/java/netty-resolver.jar"];
+/// What Debian's `zookeeper.jar` needs for TLS and to write its log, but does not name.
+const LIBRARIES: [&str; 4] = ["netty-codec", "netty-resolver", "slf4j-log4j12", "log4j-1.2"];
 
 /// A version of `zoo.cfg`.
 pub(super) struct ZooCfg {
@@ -240,15 +240,15 @@ impl ZooCfg {
         format!("\n{settings}")
     }
 
-    /// Returns Debian's file `environment`, with the libraries for TLS on its class path. `None` on other systems.
-    pub(super) fn environment_with_netty(&self) -> Option<(PathBuf, String)> {
+    /// Returns Debian's file `environment`, with [`LIBRARIES`] on its class path. `None` on other systems.
+    pub(super) fn environment_with_libraries(&self) -> Option<(PathBuf, String)> {
         let path = self.path.with_file_name("environment");
         let text = text_of(&path);
         let line = text.lines().find(|line| line.starts_with("CLASSPATH="))?;
 
         let mut class_path = line.strip_prefix("CLASSPATH=")?.trim().trim_matches('"').to_owned();
-        for jar in NETTY_JARS {
-            if !class_path.contains(jar) {
+        for jar in LIBRARIES.map(|name| format!("/usr/share/java/{name}.jar")) {
+            if !class_path.contains(&jar) {
                 class_path = format!("{class_path}:{jar}");
             }
         }
