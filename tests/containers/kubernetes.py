@@ -544,7 +544,7 @@ def rendering_again_keeps_the_secrets(_):
     chart, names = TOP / "packaging/chart", ["argo", "argo-tls", "argo-zookeeper-tls"]
     node.write("argo.yaml", {})
     shell(documented("--dry-run=server", "kubernetes").replace("orders", "argo"))
-    rendered = run("helm", "template", "argo", chart, "--dry-run=server")
+    rendered = run("helm", "template", "argo", chart, "--dry-run=server", "--take-ownership")
     assert all(value in rendered for name in names for value in json.loads(data(name)).values())
 
     own = "--set=existingSecret=argo,tls.existingSecret=argo-tls,zookeeper.existingSecret=argo-zookeeper-tls,zookeeper.tls=used"

@@ -52,11 +52,13 @@ def assert_nothing_leaks(cluster, ports, change_passwords):
         cluster.settle()
         write_canary()
 
-        since = time.time()
+        # MySQL clones only without `super_read_only`.
+        since, cluster.is_restoring = time.time(), True
         # The container ends with mysqld, and takes the command with it.
         cluster.execute(old, "sh", "-c", "mysql-ha-agent rejoin --clone > /dev/null 2>&1 &")
         wait_for("it is cloned", lambda: cluster.was_cloned(old, since))
         cluster.settle()
+        cluster.is_restoring = False
         cluster.agent("verify")
 
         change_passwords()
