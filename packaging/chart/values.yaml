@@ -129,7 +129,7 @@ zookeeper:
   # A Secret with the ca.crt of an existing ensemble that uses TLS.
   caSecret: ""
   # `auto` is `used` for a new release, and leaves a running one as it is. `none` asks for clear text, also to an existing
-  # ensemble. To change the chart's servers from one to the other, go through `accepted`.
+  # ensemble. To change the chart's servers from one to the other, go through `accepted` and `quorum`.
   tls: auto
   # A Secret with ca.crt, tls.crt and tls.key for the chart's servers, valid for
   # *.NAME-zookeeper.NAMESPACE.svc.CLUSTER_DOMAIN. The key must be in PKCS #8. Generated if empty.

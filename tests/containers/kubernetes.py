@@ -192,7 +192,7 @@ def an_upgrade_of_the_chart_only_switches_over(_):
             assert not old_pods & pod_ids()
 
             assert "zookeeper-tls" in release.agent("check")
-            steps = documented("accepted used", "kubernetes").replace("orders", "upgraded")
+            steps = documented("accepted quorum used", "kubernetes").replace("orders", "upgraded")
             shell(steps.replace("--values", "--reuse-values --values"))
             release.settle()
             assert "zookeeper-tls" not in release.agent("check")

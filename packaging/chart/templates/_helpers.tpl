@@ -54,7 +54,7 @@ annotations: {{ mergeOverwrite dict $.Values.commonAnnotations (index . 3 | defa
 {{- end }}
 {{- end }}
 
-{{/* zookeeper.tls without `auto`: none, accepted or used. */}}
+{{/* zookeeper.tls without `auto`: none, accepted, quorum or used. */}}
 {{- define "zookeeperTls" -}}
 {{- if .Values.zookeeper.hosts }}
 {{- or .Values.zookeeper.caSecret (dig "zookeeper" "tls" "ca_file" "" .Values.agent.config) | empty | ternary "none" "used" }}

@@ -36,8 +36,12 @@
 {{- end }}
 {{- else if and .Values.zookeeper.caSecret (ne $tls "used") }}
 {{- fail "zookeeper.caSecret is for zookeeper.hosts: remove it" }}
-{{- else if has (list $running $tls) (list (list "none" "used") (list "used" "none")) }}
-{{- fail "ZooKeeper's servers would lose their quorum: set zookeeper.tls=accepted first, and wait for their rollout" }}
+{{- else if $running }}
+{{- $steps := dict "none" 0 "accepted" 1 "quorum" 2 "used" 3 }}
+{{- $distance := sub (get $steps $tls) (get $steps $running) }}
+{{- if gt (mul $distance $distance) 1 }}
+{{- fail (printf "zookeeper.tls is %s now: take the steps none, accepted, quorum and used one at a time, and wait for each rollout" $running) }}
+{{- end }}
 {{- end }}
 {{- if not (include "seesCluster" .) }}
 {{- $missing := list }}

@@ -64,7 +64,7 @@ spec:
               serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory
               client.portUnification=true
               portUnification=true
-              sslQuorum={{ eq $tls "used" }}
+              sslQuorum={{ ne $tls "accepted" }}
               {{- range list "ssl" "ssl.quorum" }}
               {{ . }}.keyStore.location=/tmp/server.pem
               {{ . }}.keyStore.type=PEM
