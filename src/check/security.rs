@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 
 use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report, Verdict};
 use super::server::Server;
-use crate::agent::observers::ensemble::Certificates;
+use crate::agent::effects::ensemble_certificates::Certificates;
 use crate::config::{Config, SecretOrigin};
 use crate::local_server::directories::trusted_directories;
 use crate::local_server::target::{files, own_target};

@@ -6,8 +6,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
+use super::ensemble_certificates::Certificates;
 use crate::agent::context::TaskContext;
-use crate::agent::observers::ensemble::Certificates;
 use crate::config::Config;
 use crate::mysql::connection::LazyConnection;
 use crate::mysql::probe::certificate::{Loaded, Renewal};

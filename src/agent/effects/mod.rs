@@ -3,6 +3,7 @@
 pub(crate) mod certificate;
 pub(crate) mod comparison;
 pub(crate) mod connections;
+pub(crate) mod ensemble_certificates;
 pub(crate) mod events;
 pub(crate) mod executors;
 pub mod fencer;

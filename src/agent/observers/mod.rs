@@ -3,7 +3,6 @@
 pub(crate) mod addresses;
 pub(crate) mod disk_space;
 pub mod diverged;
-pub(crate) mod ensemble;
 mod errant_binlogs;
 pub(crate) mod last_seen;
 pub(crate) mod lifecycle;
