@@ -74,7 +74,10 @@ fn init_sets_up_both_sites_with_tls_and_a_rotation_covers_them() {
         init(
             east,
             &east.hosts[0],
-            &format!("{} --set mysql.user=ha", first.replace("db2,db3", &db2)),
+            &format!(
+                "{} --set mysql.user=ha --set degrade.allow_times=10",
+                first.replace("db2,db3", &db2)
+            ),
         )
         .await;
         init(east, &east.hosts[1], &join.replace("agent.secrets", &secrets(east))).await;
@@ -400,7 +403,10 @@ fn the_documented_dump_moves_everything_from_8_0_to_8_4() {
             .replace("zk1,zk2,zk3", &west.in_clear_text());
         let first = first
             .replace("db2,db3", &format!("db5={}", west.hosts[1].address))
-            .replace("--bootstrap", "--bootstrap --keep-certificates");
+            .replace(
+                "--bootstrap",
+                "--bootstrap --keep-certificates --set degrade.allow_times=0",
+            );
         init(west, &west.hosts[0], &first).await;
         let secrets = west.hosts[0].folder.join("agent.secrets").display().to_string();
         init(west, &west.hosts[1], &join.replace("agent.secrets", &secrets)).await;
