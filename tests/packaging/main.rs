@@ -420,7 +420,9 @@ fn routes(machine: &Machine, zookeeper: u16) {
     // A new package passes the ports to a new process, whose crash systemd notices.
     let main_process = || machine.shell("systemctl show --property MainPID --value mysql-ha-route");
     let old = main_process();
-    assert!(!machine.shell(&DPKG.install(2)).contains("mysql-ha-route"));
+    let output = machine.shell(&DPKG.install(2));
+    let journal = machine.shell("journalctl --no-pager --lines=20 --unit=mysql-ha-route");
+    assert!(!output.contains("mysql-ha-route"), "{output}\n{journal}");
     let new = main_process();
     assert_ne!(new, old);
     assert_eq!(
