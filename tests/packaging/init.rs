@@ -373,7 +373,7 @@ async fn new_cluster_is_started() {
     db2.machine.shell("test -s /etc/my.cnf.d/mysql-ha.cnf");
     db2.loads_each_plugin_once();
     // `init` cannot know whether the cloned accounts need host names.
-    db2.warns_about(&["name-resolution"]);
+    db2.warns_about(&["name-resolution", "failover-ready"]);
     db2.switches_over();
     assert_eq!(
         db2.ask("INSERT INTO app.t (id) VALUES (2); SELECT COUNT(*) FROM app.t"),
