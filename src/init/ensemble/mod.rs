@@ -95,7 +95,7 @@ pub(crate) async fn init(
     let current = ZooCfg::read(&server.zoo_cfg).map_err(usage)?;
     let is_ours = current.has_our_tls() && text_of(&current.trust_store()) == secrets.authority.certificate;
     if current.has_data() && !is_ours && !options.convert {
-        return Err(refused(current.in_use()));
+        return Err(refused(ZooCfg::in_use()));
     }
 
     let mut files = plan(config, &secrets, &server, &current).await.map_err(refused)?;

@@ -49,8 +49,9 @@ impl Secrets {
             let shared = options.share.as_deref().map(Self::read_copy).transpose()?;
             if shared.is_some_and(|shared| shared.authority.certificate != existing.authority.certificate) {
                 return Err(
-                    Message::new("this host's ensemble.secrets has another CA than the file of --share")
-                        .with_hint("delete it on all hosts of this ensemble, and repeat the command with --convert"),
+                    Message::new("this host's ensemble.secrets has another CA than the file of --share").with_hint(
+                        "leave out --share; to replace the CA, which locks out its clients, see docs/reference/init.md",
+                    ),
                 );
             }
             return Ok(existing);

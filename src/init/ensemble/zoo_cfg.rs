@@ -104,13 +104,9 @@ impl ZooCfg {
     }
 
     /// Explains why a server with data is not changed.
-    pub(super) fn in_use(&self) -> Message {
+    pub(super) fn in_use() -> Message {
         Message::new("this ZooKeeper server is in use, and its present clients would lose access")
             .with_hint("to move them to TLS, follow docs/guides/tls.md#close-the-clear-links, which adds --convert")
-            .with_hint(format!(
-                "if nothing needs its data, stop it and delete {}",
-                self.log_dir().display()
-            ))
     }
 
     /// Returns the file that has the server's id. In Debian, the one in the data directory is a link that the package
