@@ -39,7 +39,8 @@ pub(crate) fn generate() -> Result<(), Message> {
 }
 
 fn read_or_create_ca() -> Result<Identity, Message> {
-    let (certificate_file, key_file) = (format!("{SECRETS}/ca.crt"), format!("{SECRETS}/ca.key"));
+    let certificate_file = format!("{SECRETS}/ca.crt");
+    let key_file = format!("{SECRETS}/ca.key");
     if let Some(certificate) = files::read_optional(&certificate_file)? {
         let key = files::read(key_file)?;
         return Ok(Identity { certificate, key });

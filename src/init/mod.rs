@@ -122,11 +122,11 @@ pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -
     private_directories(&local.config)?;
 
     // The ensemble's CA is written only with the other files.
-    let missing_ca = setup
-        .draft
-        .ensemble_ca
-        .as_deref()
-        .filter(|_| !settings::ensemble_ca_path(path).exists());
+    let missing_ca = if settings::ensemble_ca_path(path).exists() {
+        None
+    } else {
+        setup.draft.ensemble_ca.as_deref()
+    };
     let missing_ca = observe::load_ca(missing_ca).map_err(usage)?;
     let mut session_config = local.config.clone();
     if let Some(file) = &missing_ca {

@@ -104,7 +104,8 @@ async fn renew_zookeeper(host: &Host<'_>) -> &'static str {
         return "";
     }
 
-    let (may_end_quorum, dry_run) = (false, false);
+    let may_end_quorum = false;
+    let dry_run = false;
     match ensemble::renew(&host.path, may_end_quorum, dry_run).await {
         Ok(Some(result)) => host.done(&result),
         Ok(None) => {}

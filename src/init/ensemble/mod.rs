@@ -110,7 +110,8 @@ pub(crate) async fn init(
     if must_restart {
         steps.push("enable and restart the service zookeeper".to_owned());
     }
-    let (host, count) = (&server.address.host, secrets.hosts.len());
+    let host = &server.address.host;
+    let count = secrets.hosts.len();
     reporter.step(&format!(
         "{host} is one of {count} ZooKeeper server(s).\n\n{}",
         super::describe_steps(&steps)
